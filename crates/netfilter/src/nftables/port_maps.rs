@@ -14,7 +14,7 @@ use crate::nftables::definition::{Base, Chain, INET, set};
 
 /// The label of connections that were sent to an address of the host. It is set before the destination is changed,
 /// because later rules cannot see the first destination. Labels with names are counted from 0, so 126 is not used.
-const TO_HOST: u8 = 126;
+pub(super) const TO_HOST: u8 = 126;
 
 const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8);
 

@@ -13,7 +13,7 @@ use crate::nftables::{
 };
 
 /// All bases.
-pub(super) static BASES: [&Base; 11] = [
+pub(super) static BASES: [&Base; 12] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -22,6 +22,7 @@ pub(super) static BASES: [&Base; 11] = [
     &port_maps::BASE,
     &ingress::BASE,
     &ingress::hosts::BASE,
+    &ingress::ports::BASE,
     &vxlan::BASE,
     &router_advertisements::BASE,
     &spoof_check::BASE,

@@ -62,7 +62,14 @@ fn the_rules_of_a_port_follow_from_its_containers() {
         firewall.set_ingress_ports(&two, &two).unwrap();
         assert!(chain().contains("240.16.0.1 . 80"), "the tables are restored");
 
-        firewall.set_ingress_ports(&two, &IngressPorts::new()).unwrap();
+        // Without a container on this host, the port of a container in iptables comes first.
+        let local_ports = || run("nft list set inet cnm ingress_local_ports");
+        assert!(local_ports().contains("tcp . 8080"), "{}", local_ports());
+        let remote = ports(8080, &["240.16.0.1:80"]);
+        firewall.set_ingress_ports(&two, &remote).unwrap();
+        assert!(!local_ports().contains("8080"), "{}", local_ports());
+
+        firewall.set_ingress_ports(&remote, &IngressPorts::new()).unwrap();
         let left = ruleset();
         assert!(!left.contains("ingress-tcp") && !left.contains("240.16.0.1"), "{left}");
     });

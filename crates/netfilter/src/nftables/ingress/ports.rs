@@ -13,19 +13,37 @@ use std::sync::{Mutex, PoisonError};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::nft::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Key, Nft, Question, Rule, Selector, Set, Step, Value, Verdict,
-    register,
+    ANONYMOUS, DataType, Element, Expression, FIRST, Hook, Key, Nft, Question, Rule, Selector, Set, Step, Value,
+    Verdict, register,
 };
-use crate::nftables::definition::{INET, map};
-use crate::nftables::port_maps::{self, CONDITIONAL, keep_loopback, maps};
+use crate::nftables::definition::{self, Base, Chain, INET, map};
+use crate::nftables::port_maps::{self, CONDITIONAL, TO_HOST, keep_loopback, maps};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{STEPS, look_up};
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
+/// The ports that have a container on this host.
+static LOCAL_PORTS: Set = definition::set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
 const TARGETS: usize = 800;
+
+/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to its own container.
+pub(crate) static BASE: Base = Base {
+    table: INET,
+    sets: &[&LOCAL_PORTS],
+    open_chains: &[CONDITIONAL],
+    chains: || {
+        let chain = |(name, number)| {
+            let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
+            let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
+            let rule = rule.comment("before the container runtime's own rule for the port");
+            Chain::with_hook(name, Hook { kind: "nat", number, priority: -101 }, vec![rule])
+        };
+        [("ingress-ports-prerouting", 0), ("ingress-ports-output", 3)].map(chain).into()
+    },
+};
 
 /// The containers of an overlay that have a port of all its hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,10 +61,13 @@ fn chain_name((protocol, port): (Protocol, u16)) -> String {
     format!("ingress-{protocol}-{port}")
 }
 
+fn port_key((protocol, port): (Protocol, u16)) -> Key {
+    Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
+}
+
 /// The element by which packets to a port find its chain.
 fn element(port: (Protocol, u16)) -> Element {
-    let key = Key::default().bytes(&[port.0.number()]).bytes(&port.1.to_be_bytes());
-    Element { verdict: Some(Verdict::Jump(chain_name(port))), ..Element::new(&PORTS, key) }
+    Element { verdict: Some(Verdict::Jump(chain_name(port))), ..Element::new(&PORTS, port_key(port)) }
 }
 
 /// The list of containers in a rule: anonymous set number `number` of the transaction.
@@ -106,6 +127,12 @@ fn hairpins(ports: &IngressPorts) -> Vec<Element> {
     elements.collect()
 }
 
+/// The elements of [`LOCAL_PORTS`].
+fn local_ports(ports: &IngressPorts) -> impl Iterator<Item = Element> {
+    let local = ports.iter().filter(|(_, port)| port.targets.iter().any(|target| !is_ingress_address(target.ip())));
+    local.map(|(port, _)| Element::new(&LOCAL_PORTS, port_key(*port)))
+}
+
 /// Whether an element of `hairpins4` or `hairpins6` is for an ingress address.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
@@ -128,7 +155,7 @@ pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) 
             some.clear();
             let names: Vec<String> = wanted.keys().copied().map(chain_name).collect();
             let questions: Vec<Question<'_>> = names.iter().map(|name| Question::Chain(INET, name)).collect();
-            let base = Required { bases: vec![&port_maps::BASE], ..Required::default() };
+            let base = Required { bases: vec![&port_maps::BASE, &BASE], ..Required::default() };
             let seen = look_up(nft, &base, &questions)?;
             let mut steps = seen.create_chains(nft)?;
             let existing: HashMap<Vec<u8>, Element> =
@@ -138,13 +165,13 @@ pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) 
                 // Ports with conditions come first, because they are more specific.
                 steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
             }
-            let mut hairpins = replace_hairpins(nft, wanted)?;
-            if hairpins.len() > STEPS {
-                hairpins.truncate(STEPS);
-                steps.append(&mut hairpins);
+            let mut elements = replace_elements(nft, wanted)?;
+            if elements.len() > STEPS {
+                elements.truncate(STEPS);
+                steps.append(&mut elements);
                 return Ok((Some(seen.generation), steps));
             }
-            steps.append(&mut hairpins);
+            steps.append(&mut elements);
             let mut number = 1;
             for ((port, PortTargets { targets, .. }), answer) in wanted.iter().zip(&seen.answers) {
                 let jump = element(*port);
@@ -177,13 +204,14 @@ pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) 
     Ok(())
 }
 
-fn replace_hairpins(nft: &mut Nft, wanted: &IngressPorts) -> Result<Vec<Step>, KernelError> {
+/// The steps after which the sets have exactly the [`hairpins`] and [`local_ports`] of these ports.
+fn replace_elements(nft: &mut Nft, wanted: &IngressPorts) -> Result<Vec<Step>, KernelError> {
     let place = |element: Element| ((element.set.name, element.key.clone()), element);
     // Several ports of the host may lead to one port of a container.
-    let mut wanted: BTreeMap<_, Element> = hairpins(wanted).into_iter().map(place).collect();
+    let mut wanted: BTreeMap<_, Element> = hairpins(wanted).into_iter().chain(local_ports(wanted)).map(place).collect();
     let mut steps = Vec::new();
     let existing = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter();
-    for (place, element) in existing.filter(is_remote).map(place) {
+    for (place, element) in existing.filter(is_remote).chain(nft.elements(&[&LOCAL_PORTS])?).map(place) {
         if wanted.remove(&place).is_none() {
             steps.push(Step::DeleteElement(element));
         }
