@@ -1,6 +1,7 @@
 //! Packet loss and delay, an underlay in a VLAN, and encrypted networks.
 
 mod encrypted;
+mod mixed;
 mod nat;
 
 use std::net::IpAddr;
