@@ -77,4 +77,7 @@ pub(crate) struct RepairArguments {
     /// Only print what is missing or different
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
+    /// Check no container, only make this host publish the ports of overlays with the option ingress
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) ingress: bool,
 }

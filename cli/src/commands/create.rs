@@ -89,13 +89,14 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
         Ok(_) => {}
     }
     new_file::write(&file, &conflist)?;
+    let network = Network { file, ..network };
     cluster::define(&network);
     if ingress::has_ingress(&network)
         && let Err(error) = ingress::join(runtime, &network)
     {
         eprintln!("warning: this host publishes the ports of {name} only when it has a container: {error}");
     }
-    Ok(output(&Network { file, ..network }))
+    Ok(output(&network))
 }
 
 fn output(network: &Network) -> Output {

@@ -13,6 +13,7 @@ use crate::commands::ingress::{PublishedPort, has_ingress, ports_of_hosts};
 use crate::configuration;
 use crate::container;
 use crate::docker::driver;
+use crate::docker_engine::DOCKERS_PORTS;
 use crate::graph::{Container, Network, svg, text};
 use crate::output::{Output, Style};
 use crate::plugin_chain::{PluginChain, network_of};
@@ -111,7 +112,8 @@ fn describe_container(runtime: &Runtime, attachment: &Attachment) -> Container {
 
 /// The published ports of an attachment, like `8080→80/tcp`.
 fn published_ports(attachment: &Attachment) -> Vec<String> {
-    let mappings = attachment.capabilities.get("portMappings").and_then(Value::as_array);
+    let mappings =
+        ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
     let describe = |mapping: &Value| {
         let (host, container) = (&mapping["hostPort"], &mapping["containerPort"]);
         let address = match mapping["hostIP"].as_str().unwrap_or_default() {
@@ -121,7 +123,7 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
         };
         format!("{address}{host}→{container}/{}", mapping["protocol"].as_str().unwrap_or("tcp"))
     };
-    mappings.into_iter().flatten().map(describe).collect()
+    mappings.flatten().map(describe).collect()
 }
 
 /// The problems of a container: the differences that CHECK finds, or that its network namespace was deleted.

@@ -6,14 +6,14 @@ use agent_protocol::status::Status;
 use cni::json::Node;
 use cni::{Code, Error};
 use linux::{Linux, named_netns};
-use model::Protocol;
+use model::{LockMode, Protocol};
 
 use crate::cache::Attachment;
 use crate::commands::request::DEFAULT_IFNAME;
 use crate::configuration::Network;
 use crate::id::SHORT_ID;
-use crate::plugin_chain::{attach, detach};
-use crate::runtime::Runtime;
+use crate::plugin_chain::{attach, detach, join_errors};
+use crate::runtime::{Runtime, lock_network};
 
 /// A port that all hosts of an overlay publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,21 +53,37 @@ pub(super) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
 }
 
 /// Whether all hosts publish the ports of a network.
-pub(super) fn has_ingress(network: &Network) -> bool {
+pub(crate) fn has_ingress(network: &Network) -> bool {
     network.plugins.first().is_some_and(|plugin| {
         plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag("ingress").unwrap_or_default()
     })
 }
 
+/// Calls [`join`] for the selected networks that have `ingress`, also after a failure.
+///
+/// Omits the networks of podman: it does not tell when it removes one, so the links would stay.
+///
+/// # Errors
+/// All errors of [`join`].
+pub(crate) fn join_all(runtime: &Runtime, is_selected: impl Fn(&Network) -> bool) -> Result<(), Error> {
+    let mut networks = runtime.networks()?;
+    networks.retain(|network| has_ingress(network) && !network.metadata().created_by_podman && is_selected(network));
+    let join =
+        |network: &Network| join(runtime, network).map_err(|error| error.context(format!("network {}", network.name)));
+    let errors: Vec<Error> = networks.iter().filter_map(|network| join(network).err()).collect();
+    if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
+}
+
 /// Creates the links of a network with `ingress` on this host, so that the host publishes the ports before it has a container. Does nothing
-/// if they exist.
+/// if they exist, or if the network was removed since it was read.
 ///
 /// An empty sandbox is connected for a moment. The links stay.
 ///
 /// # Errors
 /// If it cannot be connected. Then nothing is left of it.
-pub(super) fn join(runtime: &Runtime, network: &Network) -> Result<(), Error> {
-    if lifecycle::networks_with_links(&mut Linux::open(None)?)?.contains(&network.name) {
+pub(crate) fn join(runtime: &Runtime, network: &Network) -> Result<(), Error> {
+    let _lock = lock_network(&network.name, LockMode::Shared)?;
+    if !network.file.exists() || lifecycle::networks_with_links(&mut Linux::open(None)?)?.contains(&network.name) {
         return Ok(());
     }
     let name = format!("cnm-ingress-{}", std::process::id());

@@ -17,10 +17,11 @@ use crate::runtime::own_plugins;
 const DRIVER_FOLDER: &str = "/usr/local/libexec/netavark";
 const UNIT_FOLDER: &str = "/usr/local/lib/systemd/system";
 /// The services of overlay-agent, and of Docker's network driver.
-const UNITS: [(&str, &str); 3] = [
+const UNITS: [(&str, &str); 4] = [
     ("overlay-agent.service", include_str!("../../../overlay-agent/overlay-agent.service")),
     ("cnm-overlay.socket", include_str!("../../systemd/cnm-overlay.socket")),
     ("cnm-overlay@.service", include_str!("../../systemd/cnm-overlay@.service")),
+    ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
 ];
 
 /// Installs the plugins in `folder`, the drivers for podman 5, and the units of overlay-agent and of Docker's driver.

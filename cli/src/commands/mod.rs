@@ -7,7 +7,7 @@ mod endpoint_options;
 mod gateway_order;
 pub(crate) mod graph;
 mod host_ports;
-mod ingress;
+pub(crate) mod ingress;
 pub(crate) mod install;
 pub(crate) mod network;
 pub(crate) mod overlay;

@@ -42,6 +42,9 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
             runtime.network(network)?;
         }
     }
+    if arguments.ingress {
+        return join_ingress_networks(runtime, arguments).map(|()| Output::new(String::new(), json!([])));
+    }
     let outcomes: Vec<(Attachment, Outcome)> = attachments
         .into_iter()
         .map(|attachment| {
@@ -63,12 +66,10 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     Ok(Output::new(text(&outcomes, arguments.dry_run, style), json))
 }
 
-/// After a restart of the host, it publishes the ports of overlays again.
+/// Makes this host publish the ports of overlays in which it has no container, for example after it was restarted.
 fn join_ingress_networks(runtime: &Runtime, arguments: &RepairArguments) -> Result<(), Error> {
     let name = arguments.network.as_ref().map(|network| runtime.network_name(network));
-    let networks = runtime.networks()?.into_iter().filter(ingress::has_ingress);
-    let mut selected = networks.filter(|network| name.as_ref().is_none_or(|name| network.name == *name));
-    selected.try_for_each(|network| ingress::join(runtime, &network))
+    ingress::join_all(runtime, |network| name.as_ref().is_none_or(|name| network.name == *name))
 }
 
 fn repair_attachment(runtime: &Runtime, attachment: &Attachment, dry_run: bool) -> Result<Outcome, Error> {

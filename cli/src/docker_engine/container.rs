@@ -5,17 +5,18 @@ use model::LockMode;
 use serde_json::{Value, json};
 
 use super::endpoint::find_saved;
-use super::{api, id};
-use crate::cache::{Attachment, Object};
+use super::{DOCKERS_PORTS, api, id, text};
+use crate::cache::Attachment;
 use crate::container::{ENGINE_ID, POD_NAME};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::runtime::{Runtime, lock_network};
 use crate::sandbox::lock;
 
-/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its names.
+/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its names. With
+/// `ingress`, this also publishes its ports on all hosts.
 ///
 /// # Errors
-/// If Docker does not answer, or a name cannot be added.
+/// If Docker does not answer, or a name or port cannot be added.
 pub(super) fn describe(runtime: &Runtime, request: &Value) -> Result<(), Error> {
     let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
     let Some(container) = api::container(network, endpoint)? else { return Ok(()) };
@@ -45,29 +46,39 @@ pub(super) fn add_description(attachment: &mut Attachment, container: &Value) {
     let names: Vec<&Value> = lists.flatten().collect();
     let mut add = |key: &str, value: Value| drop(attachment.capabilities.insert(key.into(), value));
     add("aliases", json!({&attachment.network: names}));
-    add("portMappings", ports(&container["NetworkSettings"]["Ports"]));
+    let (shared, others): (Vec<_>, Vec<_>) =
+        ports(&container["NetworkSettings"]["Ports"]).into_iter().partition(works_on_all_hosts);
+    add("portMappings", shared.into());
+    add(DOCKERS_PORTS, others.into());
 }
 
-/// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`. No plugin uses them, but `cnm graph`.
-fn ports(published: &Value) -> Value {
+/// Whether all hosts can publish a port. A UDP server would answer by Docker's interface, which has the default route.
+fn works_on_all_hosts(mapping: &Value) -> bool {
+    mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
+}
+
+/// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of `portMappings`.
+fn ports(published: &Value) -> Vec<Value> {
     let mut mappings = Vec::new();
     for (port, bindings) in published.as_object().into_iter().flatten() {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-        let number = number.parse::<u16>().ok();
-        for binding in bindings.as_array().into_iter().flatten() {
-            let host_port = binding["HostPort"].as_str().and_then(|port| port.parse::<u16>().ok());
-            let (Some(container_port), Some(host_port)) = (number, host_port) else { continue };
-            let mut mapping = Object::new();
-            mapping.insert("hostPort".into(), host_port.into());
-            mapping.insert("containerPort".into(), container_port.into());
-            mapping.insert("protocol".into(), protocol.into());
-            let host_ip = binding["HostIp"].as_str().filter(|ip| !matches!(*ip, "0.0.0.0" | "::"));
-            mapping.extend(host_ip.map(|ip| ("hostIP".into(), ip.into())));
-            // Docker lists a port for IPv4 and for IPv6.
-            if !mappings.contains(&Value::Object(mapping.clone())) {
-                mappings.push(Value::Object(mapping));
+        let bindings = bindings.as_array().map_or(&[][..], Vec::as_slice);
+        for binding in bindings {
+            let (address, host_port) = (text(binding, "HostIp"), text(binding, "HostPort"));
+            let is_at =
+                |address: &str| bindings.iter().any(|one| one["HostIp"] == address && one["HostPort"] == host_port);
+            let (Ok(container_port), Ok(host_port)) = (number.parse::<u16>(), host_port.parse::<u16>()) else {
+                continue;
+            };
+            let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": protocol});
+            // Docker lists a port without an address twice, for IPv4 and for IPv6.
+            match address {
+                "::" if is_at("0.0.0.0") => continue,
+                "0.0.0.0" if is_at("::") => {}
+                _ => mapping["hostIP"] = address.into(),
             }
+            mappings.push(mapping);
         }
     }
-    mappings.into()
+    mappings
 }

@@ -5,7 +5,7 @@
 //!
 //! The calls for a container come in this order: `RequestAddress`, `CreateEndpoint`, `Join`; when it ends, `Leave`, `DeleteEndpoint`,
 //! `ReleaseAddress`. `Join` connects it with the CNI plugins, like `cnm connect`. Docker adds a second interface, which has the
-//! default route and the published ports, as for its own overlay networks.
+//! default route and the published ports, as for its own overlay networks. With `ingress`, `portmap` publishes them on all hosts.
 
 mod addresses;
 mod api;
@@ -30,10 +30,14 @@ use std::process::ExitCode;
 use cni::{Code, Error};
 use serde_json::{Value, json};
 
+use crate::commands::ingress;
 use crate::runtime::Runtime;
 
 /// The name of the driver, and of its program.
 pub(crate) const DRIVER: &str = "cnm-overlay";
+
+/// The key in the capabilities of an attachment with the ports that only Docker publishes. No plugin gets them, but `cnm graph` shows them.
+pub(crate) const DOCKERS_PORTS: &str = "dockerPortMappings";
 
 /// Whether a program with this name is the driver.
 pub(crate) fn is_driver(program: &OsStr) -> bool {
@@ -66,15 +70,22 @@ fn serve() -> Result<(), Error> {
     if let Err(error) = &answer {
         eprintln!("{call}: {error}");
     }
-    let is_connected = call == "NetworkDriver.Join" && answer.is_ok();
+    let is_done = answer.is_ok();
     // Docker reads the first key of network drivers, and the second one of IPAM drivers.
     let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
     http::write_answer(&connection, &answer).map_err(failed)?;
-    if is_connected {
-        // Docker answers questions about the container only when it has started.
-        container::describe(&runtime, &request)?;
+    if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
+}
+
+/// Does what Docker must not wait for. Its API describes a container or a network only after the call was answered.
+fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
+    match call {
+        // The clean-up has deleted the links of networks without containers.
+        "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata().created_by_docker),
+        "NetworkDriver.CreateNetwork" => network::join_ingress(runtime, request),
+        "NetworkDriver.Join" => container::describe(runtime, request),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Executes a call of Docker, and returns the answer.

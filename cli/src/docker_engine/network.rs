@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use cni::{Code, Error};
 use ipnet::IpNet;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::saved::{self, DockerNetwork};
 use super::{DRIVER, api, id, text};
+use crate::commands::ingress;
 use crate::commands::remove::remove_unused_network;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::Network;
@@ -24,6 +26,8 @@ use crate::subnets::{self, find_overlap};
 const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
 /// After this time, Docker has saved a new network.
 const CREATION_TIME: Duration = Duration::from_secs(60);
+/// The pause between two questions whether Docker has saved a new network.
+const CREATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `CreateNetwork`: checks a new network and saves its description.
 ///
@@ -70,6 +74,23 @@ pub(super) fn create(runtime: &Runtime, request: &Value) -> Result<Value, Error>
         _ => {}
     }
     new.write().map(|()| json!({}))
+}
+
+/// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when `CreateNetwork` is answered.
+///
+/// # Errors
+/// If Docker does not tell the name, or the network cannot be created on this host. Then the first container tries it again.
+pub(super) fn join_ingress(runtime: &Runtime, request: &Value) -> Result<(), Error> {
+    let Some(network) = saved::read::<DockerNetwork>(&saved::path(id(request, "NetworkID")?))? else { return Ok(()) };
+    if !ingress::has_ingress(&network.to_cni(&runtime.configurations)?) {
+        return Ok(());
+    }
+    let start = Instant::now();
+    while network.file().exists() && start.elapsed() < CREATION_TIME && api::network(&network.id)?.is_none() {
+        #[expect(clippy::disallowed_methods, reason = "Docker does not call the driver again, and no container waits")]
+        thread::sleep(CREATION_INTERVAL);
+    }
+    ingress::join(runtime, &complete(runtime, network)?)
 }
 
 /// `DeleteNetwork`: removes a network, which has no containers of Docker any more.
@@ -130,6 +151,8 @@ pub(super) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
         // Another container was started at the same time.
         return saved.to_cni(&runtime.configurations);
     }
+    // The network may have been removed while this process waited for the lock.
+    let described = described.filter(|_| network.file().exists());
     let described =
         described.ok_or_else(|| Error::new(Code::Internal, format!("Docker has no network {}", network.id)))?;
     network.name = Some(text(&described, "Name").to_owned());

@@ -75,8 +75,10 @@ impl DockerNetwork {
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
         if let Some(plugins) = conflist["plugins"].as_array_mut() {
-            // Docker publishes the ports, by its own interface in the container.
-            plugins.retain(|plugin| plugin["type"] != "portmap");
+            // Docker publishes the ports on this host, by its own interface in the container.
+            plugins.retain(|plugin| plugin["type"] != "portmap" || plugin["ingress"] == true);
+            // `portmap` is last, so that a container whose port is refused has its names.
+            plugins.sort_by_key(|plugin| plugin["type"] == "portmap");
         }
         conflist["args"]["podman_options"] = json!(self.options);
         conflist[DOCKER_ID] = json!(self.id);

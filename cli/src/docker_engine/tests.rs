@@ -38,6 +38,8 @@ fn a_container_has_the_names_and_ports_that_docker_tells() {
             "Ports": {
                 "53/udp": null,
                 "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"}],
+                "80/udp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"}],
+                "81/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8081"}],
                 "90/tcp": [{"HostIp": "127.0.0.1", "HostPort": "9000"}],
             },
             "Networks": {
@@ -54,6 +56,10 @@ fn a_container_has_the_names_and_ports_that_docker_tells() {
         "aliases": {"shop": ["web", "www", "77f2a2"]},
         "portMappings": [
             {"containerPort": 80, "hostPort": 8080, "protocol": "tcp"},
+            {"containerPort": 81, "hostIP": "0.0.0.0", "hostPort": 8081, "protocol": "tcp"},
+        ],
+        "dockerPortMappings": [
+            {"containerPort": 80, "hostPort": 8080, "protocol": "udp"},
             {"containerPort": 90, "hostIP": "127.0.0.1", "hostPort": 9000, "protocol": "tcp"},
         ],
     });

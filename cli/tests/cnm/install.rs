@@ -35,7 +35,7 @@ fn the_programs_of_cargo_are_installed_by_one_command() {
     run("disconnect web one");
     assert_eq!(host.run("ls -A /usr/local/libexec/netavark"), "cnm-bridge\ncnm-macvlan\noverlay\n");
     assert!(host.run("/opt/cni/bin/portmap --plugins").contains("portmap"));
-    for unit in ["overlay-agent.service", "cnm-overlay@.service"] {
+    for unit in ["overlay-agent.service", "cnm-overlay@.service", "cnm-ingress.service"] {
         assert!(
             host.read_file(&format!("/usr/local/lib/systemd/system/{unit}")).unwrap().contains("ExecStart"),
             "{unit}"

@@ -66,7 +66,7 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
                    host claims a free part; otherwise the last bits of its address select it. Default with a control plane:
                    24 for a /16 subnet; otherwise no parts
   ipam.exclude     list of addresses that no host assigns, in a subnet that is divided
-  ingress          true: ports that containers publish answer on every host that has a container of the network. The entry of
+  ingress          true: ports that containers publish answer on every host that takes part in the network. The entry of
                    portmap needs this key, too
   mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)
 With isGateway, each host is the gateway of its containers, with the first address of its part of the subnet. The bridge and

@@ -90,7 +90,7 @@ fn an_upgrade_repairs_the_rules_of_running_containers() {
 fn unit_manual_and_completion_are_valid() {
     for host in hosts_with_package() {
         let verified =
-            host.try_run("systemd-analyze verify overlay-agent.service cnm-overlay.socket cnm-overlay@one.service");
+            host.try_run("systemd-analyze verify overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service");
         assert_eq!(verified.expect_success(), "");
         // systemd 252 does not have this key, and the limit for which it is.
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");
@@ -175,9 +175,17 @@ fn systemd_runs_overlay_agent() {
             let text = systemd.run("cnm overlay");
             if text.contains("10.94.") { Ok(()) } else { Err(text) }
         });
+        // After a restart of the host, a network without containers has no links.
+        systemd.run("cnm network create -d overlay -o ingress -o vni=95 --subnet 10.95.0.0/16 front");
+        systemd.run("ip link delete vx95");
+        systemd.run("ip link delete ov95");
         for command in ["reload", "restart", "is-active"] {
             systemd.run(&format!("systemctl {command} overlay-agent"));
         }
+        eventually("the host is in the network with ingress again", || match systemd.run("cnm overlay") {
+            text if text.contains("10.95.") && systemd.try_run("ip link show vx95").status.success() => Ok(()),
+            text => Err(text),
+        });
         systemd.run("cnm disconnect shop web");
         systemd.run("apt-get purge --yes cnm");
         assert!(!systemd.try_run("systemctl is-active overlay-agent").status.success(), "it runs after its removal");

@@ -12,6 +12,7 @@ mod deb;
 mod docker;
 mod kubernetes;
 mod nerdctl;
+mod overlay;
 mod podman;
 mod podman5;
 

@@ -8,6 +8,7 @@ use cnm_tests::{Host, Root, Running, Sandbox};
 
 use super::{CREATE, address, assert_finds, assert_reaches};
 use crate::assert_answers;
+use crate::overlay::start_agent;
 
 #[test]
 fn the_same_command_on_each_host_creates_one_network() {
@@ -18,8 +19,7 @@ fn the_same_command_on_each_host_creates_one_network() {
     let hosts: Vec<(String, Docker<&Host>)> =
         cluster.hosts().map(|host| (format!("web{}", host.number()), Docker::start(&**host))).collect();
     for (_, docker) in &hosts {
-        let program = docker.plugins().program("overlay-agent").display().to_string();
-        agents.push(docker.start_with_env(&[], &program, &["--config", "/run/overlay-agent.toml"]));
+        agents.push(start_agent(docker));
         docker.command(CREATE);
     }
     let run = |(name, docker): &(String, Docker<&Host>)| {

@@ -1,24 +1,18 @@
 //! One network on several hosts.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
 use cnm_runtime_tests::Podman;
-use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
-use cnm_tests::connectivity::{NamedServer, ask};
+use cnm_tests::cluster::{Agents, Cluster, Plan};
 use cnm_tests::{Host, Root, Running, Sandbox, eventually};
+
+use crate::overlay::{assert_every_host_publishes, start_agent};
 
 /// The address that podman shows of a container.
 fn address(podman: &Podman<&Host>, container: &str) -> IpAddr {
     let network = podman.inspect(container)["NetworkSettings"]["Networks"]["shop"].clone();
     network["IPAddress"].as_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("no address: {network}"))
-}
-
-/// Starts `overlay-agent`. It sends signals to the DNS server, so it must be in the same PID namespace.
-fn start_agent(podman: &Podman<&Host>) -> Running {
-    let program = podman.plugins().program("overlay-agent").display().to_string();
-    podman.start_with_env(&[], &program, &["--config", "/run/overlay-agent.toml"])
 }
 
 #[test]
@@ -70,7 +64,7 @@ fn containers_on_one_host_publish_the_same_port() {
     let _configured = Agents::configure(&cluster);
     let mut agents: Vec<Running> = Vec::new();
     let hosts: Vec<Podman<&Host>> = cluster.hosts().map(|host| Podman::with_netavark(&**host)).collect();
-    agents.extend(hosts.iter().map(start_agent));
+    agents.extend(hosts.iter().map(|podman| start_agent(podman)));
     for podman in &hosts {
         podman.command("network create -d overlay -o ingress --subnet 10.94.0.0/16 shop");
     }
@@ -94,20 +88,4 @@ fn containers_on_one_host_publish_the_same_port() {
     drop(containers);
     first.remove_container("two");
     second.remove_container("other");
-}
-
-/// Checks that the port of each host leads to these containers on all hosts, and that they see the address of the client.
-#[track_caller]
-fn assert_every_host_publishes(cluster: &Cluster, containers: &[(&str, Sandbox)]) {
-    let _servers: Vec<NamedServer> =
-        containers.iter().map(|(name, container)| NamedServer::start(container, 80, name)).collect();
-    let client = cluster.outside_address(Family::V4);
-    let expected: BTreeSet<String> = containers.iter().map(|(name, _)| format!("{name} {client}")).collect();
-    for host in cluster.hosts() {
-        let target = (host.address(Family::V4, 0), 8080).into();
-        eventually(&format!("all containers answer at {target}"), || {
-            let answers: BTreeSet<String> = (0..40).map(|_| ask(cluster.outside(), target, false)).collect();
-            if answers == expected { Ok(()) } else { Err(format!("{answers:?}")) }
-        });
-    }
 }

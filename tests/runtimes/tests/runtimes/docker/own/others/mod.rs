@@ -1,3 +1,4 @@
 //! Tests that take long: `make test` omits them.
 
+mod ingress;
 mod restarts;
