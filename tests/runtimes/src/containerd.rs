@@ -19,7 +19,7 @@ use crate::cri::messages::{
 use crate::{Cri, Machine, image};
 
 /// The image of sandboxes and of `ctr`'s containers.
-pub(crate) const IMAGE: &str = "docker.io/local/pause:1";
+pub(crate) const IMAGE: &str = "localhost/pause:1";
 
 /// A running containerd. `H` is `&Host` if the host belongs to a cluster.
 #[derive(Debug)]

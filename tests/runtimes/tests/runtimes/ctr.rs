@@ -31,7 +31,7 @@ fn start_containerd() -> Containerd {
 fn run(containerd: &Containerd, name: &str, options: &str, command: &str) {
     let group = containerd.control_group();
     let fixed = format!("--cgroup {group}/{name} --snapshotter native --cni --null-io");
-    let line = format!("run {options} {fixed} docker.io/local/pause:1 {name} {command}");
+    let line = format!("run {options} {fixed} localhost/pause:1 {name} {command}");
     let _ = containerd.ctr(&line).expect_success();
 }
 
