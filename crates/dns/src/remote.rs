@@ -79,7 +79,8 @@ impl Folder {
         let (first, last): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|(host, _)| new.iter().any(|entry| entry.host == *host));
         first.into_iter().chain(last).try_for_each(|(host, lines)| self.write_host(network, host, &lines))?;
-        older_server::set_remote(self, network)
+        // After the server has ended, the next call of `set_remote` removes its lines.
+        if older_server::is_running(self)? { older_server::set_remote(self, network) } else { Ok(()) }
     }
 
     /// Removes the containers on other hosts from all networks except these.
