@@ -113,7 +113,7 @@ bench-overlay: all ## measure overlay-agent on 25 hosts in namespaces, and on 30
 	$(CARGO) build --quiet $(LOCKED) --release -p cnm-tests --example bench-overlay
 	@CNM_TEST_BIN=bin "$(OUT)/release/examples/bench-overlay"
 	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
-	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) -p cnm-tests --test overlay_cluster -- --ignored --nocapture ingress_speed throughput
+	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) -p cnm-tests --test overlay_cluster -- --ignored --nocapture --test-threads 1 ingress_speed throughput
 
 bench-encryption: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-encryption: all ## compare overlays with and without encryption, in a virtual machine (root)

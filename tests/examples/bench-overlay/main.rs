@@ -154,19 +154,21 @@ impl Bench {
 
     /// Processor time of the agents for one new container, with the kernel and the names. There are more than 1,000 already.
     fn cost(&self) {
-        const COUNT: u32 = 100;
+        // The agents compare everything every ten seconds. That must happen equally often with and without new containers.
+        const PERIOD: Duration = Duration::from_secs(20);
+        const COUNT: u32 = 140;
         let (own, others) = ([2], self.others(2));
         let used = |hosts: &[usize]| -> Duration {
             hosts.iter().map(|number| self.agents.processor_time(self.cluster.host(*number))).sum()
         };
         let (start, before) = (Instant::now(), [used(&own), used(&others)]);
-        wait(Duration::from_secs(10));
+        wait(PERIOD);
         let idle = [used(&own), used(&others)];
         let idle_time = start.elapsed();
         let start = Instant::now();
-        let attach = |number| {
+        let attach = |number: u32| {
             let container = self.attach(2, &format!("cost{number}"));
-            wait(Duration::from_millis(100));
+            wait((PERIOD * (number + 1) / COUNT).saturating_sub(start.elapsed()));
             container
         };
         let containers: Vec<_> = (0..COUNT).map(attach).collect();
