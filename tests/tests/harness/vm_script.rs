@@ -56,7 +56,8 @@ fn test_vm(stubs: &Stubs) -> Finished {
     }
     let script = format!("{}/../scripts/test-vm", env!("CARGO_MANIFEST_DIR"));
     host.try_run(&format!(
-        "env -i PATH={FOLDER}/stub CARGO=cargo JOB={FOLDER}/vm/job CARGO_TARGET_DIR={FOLDER} CNM_TEST_BIN={FOLDER} {script}"
+        "env -i PATH={FOLDER}/stub CARGO=cargo JOB={FOLDER}/vm/job CARGO_TARGET_DIR={FOLDER} CNM_TEST_BIN={FOLDER} \
+         CNM_RELEASED={FOLDER} {script}"
     ))
 }
 
