@@ -16,7 +16,10 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel) -> Result<Vec<Owner>, Error>
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // The kernel lists no links of a namespace that it is deleting, but still the other ends on the host.
         existing.insert(other.netns_id);
-        in_sandboxes.push(other.link.clone());
+        // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a container.
+        if Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name) {
+            in_sandboxes.push(other.link.clone());
+        }
         false
     })?;
     if searched == SearchResult::Unknown {

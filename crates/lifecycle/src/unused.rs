@@ -29,8 +29,10 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     let is_on_created =
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
     let uses = |link: &Link| link.group == network_group(network) || is_on_created(link);
+    // A veth in the network's group belongs to another host that shares the kernel.
+    let uses_in_sandbox = |link: &Link| link.kind != LinkKind::Veth && uses(link);
     let used = others.iter().any(|link| uses(link) || has_index(link.master))
-        || kernel.find_in_other_netns(None, &mut |other| uses(&other.link))? != SearchResult::NotFound;
+        || kernel.find_in_other_netns(None, &mut |other| uses_in_sandbox(&other.link))? != SearchResult::NotFound;
     Ok(if used { Vec::new() } else { created })
 }
 
