@@ -111,11 +111,10 @@ impl Attached<'_> {
         for resource in &mut network.resources {
             if let SharedResource::Link(spec) = resource
                 && matches!(spec.kind, LinkKind::Bridge { .. })
-                && spec.mac.is_none()
                 && session.link(Netns::Host, &spec.name)?.is_none()
             {
                 let is_bridge = |found: &&Interface| found.sandbox.is_empty() && found.name == spec.name;
-                spec.mac = recorded_mac(self.previous.interfaces.iter().find(is_bridge));
+                spec.mac = recorded_mac(self.previous.interfaces.iter().find(is_bridge)).or(spec.mac);
             }
         }
         Ok(())

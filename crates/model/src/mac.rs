@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use crate::owner::hash;
+
 /// An IEEE 802 MAC address, 48 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac(pub [u8; 6]);
@@ -20,20 +22,33 @@ impl Mac {
     /// Derives a MAC address from an IP address. A container that gets the IP address later has the same MAC address, so
     /// the ARP entries of its neighbours stay valid.
     ///
-    /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `02:46` and
-    /// the last four bytes.
+    /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `06` and a hash of
+    /// the address: the addresses of two hosts of an overlay differ only in the middle.
     #[must_use]
-    pub const fn of_ip(address: IpAddr) -> Self {
+    pub fn of_ip(address: IpAddr) -> Self {
         match address {
             IpAddr::V4(address) => {
                 let [a, b, c, d] = address.octets();
                 Self([0x02, 0x42, a, b, c, d])
             }
             IpAddr::V6(address) => {
-                let [.., a, b, c, d] = address.octets();
-                Self([0x02, 0x46, a, b, c, d])
+                let [a, b, c, d, e] = hash(&address.to_string());
+                Self([0x06, a, b, c, d, e])
             }
         }
+    }
+
+    /// The MAC address of a host's own gateway in an overlay. `host` must be different on each host.
+    #[must_use]
+    pub const fn of_gateway(host: u32) -> Self {
+        let [a, b, c, d] = host.to_be_bytes();
+        Self([0x02, b'v', a, b, c, d])
+    }
+
+    /// Whether [`Mac::of_gateway`] has made it.
+    #[must_use]
+    pub const fn is_of_gateway(self) -> bool {
+        matches!(self.0, [0x02, b'v', ..])
     }
 
     /// Whether an interface can have it: it is unicast and not all zeros.
@@ -102,7 +117,8 @@ mod tests {
     fn an_ip_address_always_has_the_same_mac_address() {
         // The address that Docker had for it.
         assert_eq!(Mac::of_ip("172.17.0.2".parse().unwrap()).to_string(), "02:42:ac:11:00:02");
-        assert_eq!(Mac::of_ip("fd00::a:1:2".parse().unwrap()).to_string(), "02:46:00:01:00:02");
+        let [one, other] = ["fd00:94:0:1::2", "fd00:94:0:2::2"].map(|text| Mac::of_ip(text.parse().unwrap()));
+        assert!(one != other && one.is_assignable() && other.is_assignable());
     }
 
     #[test]

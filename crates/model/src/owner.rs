@@ -20,7 +20,7 @@ const ALIAS: usize = 255;
 const OLDER: &str = " from an older version";
 
 /// The first bytes of the SHA-512 hash of `text`.
-fn hash<const BYTES: usize>(text: &str) -> [u8; BYTES] {
+pub(crate) fn hash<const BYTES: usize>(text: &str) -> [u8; BYTES] {
     let digest = Sha512::digest(text.as_bytes());
     std::array::from_fn(|index| digest[index])
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
-use model::{Context, FIREWALL_LAYOUT, Link, LinkKind, OVERLAY_AGENT_FOLDER, Vxlan, preferred_part};
+use model::{Context, FIREWALL_LAYOUT, Link, LinkKind, Mac, OVERLAY_AGENT_FOLDER, Vxlan, preferred_part};
 
 use crate::subnet::HostSubnets;
 
@@ -34,6 +34,8 @@ pub(crate) struct HostParts {
     pub(crate) parts: Vec<IpNet>,
     /// The address of this host in each subnet.
     pub(crate) gateways: Vec<IpAddr>,
+    /// The MAC address of the gateways.
+    pub(crate) gateway_mac: Option<Mac>,
     /// The addresses in the parts that containers on other hosts have.
     pub(crate) used: Vec<IpAddr>,
 }
@@ -109,6 +111,7 @@ fn parse_parts(response: &Node<'_>) -> Result<Option<HostParts>, Error> {
     Ok(Some(HostParts {
         parts: host.list("parts")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?,
         gateways: addresses("gateways")?,
+        gateway_mac: host.text("gatewayMac")?.and_then(|text| text.parse().ok()),
         used: addresses("used")?,
     }))
 }

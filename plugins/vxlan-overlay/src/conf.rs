@@ -1,5 +1,7 @@
 //! Parses the configuration of `vxlan-overlay`.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use bridge::{Bridge, OtherHosts};
 use cni::json::Node;
 use cni::{Code, Command, Error, Request};
@@ -36,6 +38,8 @@ pub struct Overlay {
     pub(crate) container_name: Option<String>,
     /// The subnets, and the value of `ipam` for host-local. `None` if the IPAM plugin gets the configuration as it is.
     pub(crate) subnets: Option<HostSubnets>,
+    /// The MAC address that `overlay-agent` has chosen for this host's gateway.
+    agents_gateway_mac: Option<Mac>,
     /// Ports of containers are published on every host.
     pub(crate) ingress: bool,
 }
@@ -109,6 +113,7 @@ impl Overlay {
         if ingress {
             check_ingress(&conf, &peers, bridge.is_gateway(), subnets.as_ref())?;
         }
+        let mut agents_gateway_mac = None;
         let sender_devices = match peers.control_plane() {
             Some(ControlPlane::OverlayAgent) => {
                 let answer = agent::check_definition(
@@ -122,6 +127,7 @@ impl Overlay {
                 )?;
                 if let Some(own) = &answer.parts {
                     subnets = Division { own: Some(own), ..division }.apply(request)?;
+                    agents_gateway_mac = own.gateway_mac;
                 }
                 match answer.agent {
                     // The firewall compares the interface, which is faster than the look-up of the route to the sender.
@@ -147,6 +153,7 @@ impl Overlay {
             last_resorts: vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet)).collect(),
             container_name: container_name(request)?,
             subnets,
+            agents_gateway_mac,
             ingress,
         })
     }
@@ -155,7 +162,7 @@ impl Overlay {
     ///
     /// A missing underlay or an invalid key must not prevent the cleanup.
     fn for_removal(request: &Request, vni: u32, bridge: Bridge) -> Self {
-        let local = std::net::Ipv4Addr::UNSPECIFIED.into();
+        let local = Ipv4Addr::UNSPECIFIED.into();
         let vxlan = Vxlan { vni, port: DEFAULT_PORT, local, group: None, underlay: 0, learning: true };
         let peers = Peers::parse(request).unwrap_or(Peers::Flood(Vec::new()));
         Self {
@@ -168,6 +175,7 @@ impl Overlay {
             last_resorts: Vec::new(),
             container_name: None,
             subnets: None,
+            agents_gateway_mac: None,
             ingress: request.conf().flag("ingress").unwrap_or_default(),
         }
     }
@@ -186,8 +194,11 @@ impl Overlay {
     /// The MAC address of the gateway. Hosts with the same gateway address also have the same MAC address.
     pub(crate) fn gateway_mac(&self) -> Mac {
         if self.has_own_gateway() {
-            let Mac([.., a, b, c, d]) = Mac::of_ip(self.vxlan.local);
-            return Mac([0x02, b'v', a, b, c, d]);
+            let last_bytes = match self.vxlan.local {
+                IpAddr::V4(address) => address.to_bits(),
+                IpAddr::V6(address) => address.to_bits() as u32,
+            };
+            return self.agents_gateway_mac.unwrap_or(Mac::of_gateway(last_bytes));
         }
         let [_, high, middle, low] = self.vxlan.vni.to_be_bytes();
         Mac([0x02, b'v', b'x', high, middle, low])
