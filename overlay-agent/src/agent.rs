@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::cluster::{Changes, Cluster, HostStatus, Problem, ticks};
+use crate::cluster::{Changes, Cluster, Problem, ticks};
 use crate::config::Config;
 use crate::encryption::Encryption;
 use crate::ingress::{self, Ingress};
@@ -27,7 +27,7 @@ use crate::names;
 use crate::networks::{LocalNetwork, RemoteEndpoint, Vni};
 use crate::notifications::{Notifications, Received};
 use crate::own_address;
-use crate::path_mtu::PathMtus;
+use crate::paths::Paths;
 use crate::signals::{Asked, Signals};
 use crate::socket::{PendingRequest, Request, Response, Server};
 use crate::state::StateFolder;
@@ -40,7 +40,7 @@ pub(crate) const STALE_TIME: Duration = Duration::from_secs(60);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the WireGuard device and its peers are compared with the cluster.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the agent looks for silent hosts.
+/// How often the agent looks for silent hosts, and for changes of the firewall.
 const SILENCE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long `cnm overlay` tells that the address of this host has changed.
 const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
@@ -173,7 +173,7 @@ struct Agent<'a> {
     local: BTreeMap<Vni, LocalNetwork>,
     /// The changes that failed since all was last compared, one sentence each.
     failed: BTreeSet<String>,
-    path_mtus: PathMtus,
+    paths: Paths,
     ingress: Ingress,
     /// Whether the ports of overlays are not written yet, because not all hosts have answered after the start.
     ingress_outdated: bool,
@@ -210,7 +210,7 @@ impl<'a> Agent<'a> {
             waiting: Vec::new(),
             local: BTreeMap::new(),
             failed: BTreeSet::new(),
-            path_mtus: PathMtus::default(),
+            paths: Paths::default(),
             ingress: Ingress::open()?,
             ingress_outdated: false,
             logged: BTreeSet::new(),
@@ -254,6 +254,7 @@ impl<'a> Agent<'a> {
                         return Ok(Ended::BehindNat);
                     }
                     self.ping_silent_hosts();
+                    self.failed.extend(self.kernel.restore_senders());
                     if self.ingress_outdated {
                         self.update_ingress();
                     }
@@ -263,7 +264,10 @@ impl<'a> Agent<'a> {
                 Some(Ok((host, answered))) = self.pings.join_next() => if !self.handle_ping_result(host, answered) {
                     continue;
                 },
-                true = self.path_mtus.measured() => received = Some(Received::default()),
+                true = self.paths.measured() => {
+                    self.log_problems();
+                    continue;
+                }
                 request = self.server.next() => {
                     self.respond(request, Instant::now()).await;
                     continue;
@@ -331,7 +335,7 @@ impl<'a> Agent<'a> {
         self.failed.extend(self.state.save_claims(&self.cluster).err().map(|error| format!("{error:#}")));
         self.update_ingress();
         self.respond_to_waiting().await;
-        self.path_mtus.update(&self.local, &self.hosts());
+        self.paths.update(&self.local, self.cluster.remote(), self.cluster.hosts(), |vni| self.kernel.bridge(vni));
         self.log_problems();
         Ok(())
     }
@@ -369,10 +373,6 @@ impl<'a> Agent<'a> {
         }
     }
 
-    fn hosts(&self) -> Vec<HostStatus> {
-        self.cluster.hosts().collect()
-    }
-
     /// What an administrator should correct.
     fn problems(&self) -> Vec<Problem> {
         let failed = self.failed.iter().chain(&self.encryption.error).map(|msg| Problem {
@@ -382,7 +382,7 @@ impl<'a> Agent<'a> {
             details: "the agent tries it again every ten seconds".into(),
         });
         let mut problems = self.cluster.problems();
-        problems.extend(self.path_mtus.problems(&self.local, &self.hosts()));
+        problems.extend(self.paths.problems(&self.local));
         problems.extend(self.ingress.problems().iter().cloned());
         problems.extend(failed);
         if let Some((earlier, _)) = self.earlier_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {

@@ -16,7 +16,7 @@ mod names;
 pub mod networks;
 pub mod notifications;
 mod own_address;
-mod path_mtu;
+mod paths;
 pub mod ping;
 pub mod program;
 pub mod signals;

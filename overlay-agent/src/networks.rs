@@ -18,6 +18,14 @@ pub struct LocalNetwork {
     pub endpoints: BTreeMap<Mac, Endpoint>,
 }
 
+impl LocalNetwork {
+    /// This host's own addresses in the network.
+    pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
+        let gateways = self.endpoints.values().filter(|endpoint| endpoint.names.is_empty());
+        gateways.flat_map(|gateway| gateway.addresses.iter().copied())
+    }
+}
+
 /// What other hosts have in a network. The kernel needs it to reach them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteNetwork {

@@ -36,6 +36,15 @@ sockopt_impl!(
     libc::c_int
 );
 
+sockopt_impl!(
+    /// The index of the only interface by which a socket sends and receives, see socket(7).
+    BindToIfindex,
+    SetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_BINDTOIFINDEX,
+    libc::c_int
+);
+
 /// Sends ICMP echo requests to a host until it answers, and returns the round trip time. `None` if it does not answer within
 /// `limit`.
 ///
@@ -74,6 +83,16 @@ pub async fn answers(address: IpAddr, tunnel: Option<IpAddr>, limit: Duration) -
     };
     let (outside, tunnel) = tokio::join!(ping(Some(address)), ping(tunnel));
     outside || tunnel
+}
+
+/// Whether an address answers in an overlay. `bridge` is the index of its bridge: two overlays may have the same subnet.
+///
+/// # Errors
+/// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`, or if the bridge was deleted.
+pub async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Result<bool> {
+    let socket = open_raw_socket(address)?;
+    setsockopt(&socket, BindToIfindex, &bridge.cast_signed())?;
+    Ok(socket.connect(SocketAddr::new(address, 0)).await.is_ok() && answers_size(&socket, address, 0).await)
 }
 
 /// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at all.

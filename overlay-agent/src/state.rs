@@ -53,7 +53,7 @@ impl StateFolder {
             None => write(&path.join("id"), &memory.id)?,
         }
         let hosts: Vec<KnownHost> = read(&path.join("hosts.json"))?.unwrap_or_default();
-        memory.hosts = hosts.iter().map(|host| (host.address, host.clone())).collect();
+        memory.hosts = hosts.iter().map(|host| (host.key(), host.clone())).collect();
         let mut saved = BTreeMap::new();
         for entry in fs::read_dir(path).with_context(|| format!("read {}", path.display()))? {
             let file = entry?.path();

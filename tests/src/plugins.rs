@@ -138,7 +138,7 @@ fn build() -> PathBuf {
     for name in output(&plugins, &["--plugins"], workspace).split_whitespace() {
         link(&plugins, name);
     }
-    for program in ["cnm", "overlay-agent"] {
+    for program in ["cnm", "cnm-resolver", "overlay-agent"] {
         link(&target.join("debug").join(program), program);
     }
     must("mark", fs::write(&mark, run));

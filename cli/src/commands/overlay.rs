@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::commands::ingress::{PublishedPort, ports_of_hosts};
-use crate::id::SHORT_ID;
 use crate::output::{Output, Style, escape_control_characters};
 
 /// Asks `overlay-agent` on this host.
@@ -96,14 +95,9 @@ fn last_contact(seconds: f64) -> String {
 }
 
 fn endpoint_row(one: &Endpoint, network: &Network) -> [String; 5] {
-    let container = match one.endpoint.names.as_slice() {
-        [] => "(gateway)".to_owned(),
-        [id] => id.chars().take(SHORT_ID).collect(),
-        [_, name, ..] => name.clone(),
-    };
+    let container = if one.endpoint.names.is_empty() { "(gateway)" } else { one.endpoint.short_name() };
     let addresses: Vec<String> = one.endpoint.addresses.iter().map(ToString::to_string).collect();
-    [&network.definition.name, &container, &addresses.join(", "), &one.mac, &one.host]
-        .map(|cell| escape_control_characters(cell))
+    [&network.definition.name, container, &addresses.join(", "), &one.mac, &one.host].map(escape_control_characters)
 }
 
 #[cfg(test)]

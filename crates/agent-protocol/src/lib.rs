@@ -46,6 +46,18 @@ pub struct Endpoint {
     pub ports: BTreeSet<IngressPort>,
 }
 
+impl Endpoint {
+    /// How messages call the endpoint: by the container's name, by the beginning of its id, or `the gateway`.
+    #[must_use]
+    pub fn short_name(&self) -> &str {
+        match self.names.as_slice() {
+            [] => "the gateway",
+            [id] => id.get(..12).unwrap_or(id),
+            [_, name, ..] => name,
+        }
+    }
+}
+
 /// A port that all hosts of a network publish for a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IngressPort {
@@ -147,6 +159,9 @@ pub struct HostParts {
     pub parts: BTreeSet<IpNet>,
     /// The address of this host in each subnet.
     pub gateways: BTreeSet<IpAddr>,
+    /// The MAC address of the gateways.
+    #[serde(default, rename = "gatewayMac")]
+    pub gateway_mac: Option<String>,
     /// The addresses in the parts that containers on other hosts have.
     pub used: BTreeSet<IpAddr>,
 }

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::conntrack::{Conntrack, Flow};
+use crate::nftables::ingress::ports::IngressPorts;
 use crate::redirection::{HostPort, Redirection};
 
 /// Returns whether an address belongs to the host. Broadcast and multicast addresses do not.
@@ -24,7 +25,7 @@ pub(crate) fn delete_misdirected(
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
     let all = by_port(all);
-    let mut known_addresses = BTreeMap::new();
+    let mut own_addresses = OwnAddresses::new(is_own_address);
     delete(own, &mut |redirection, flow| {
         let same_port = all.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Other hosts of an overlay may have containers with the port.
@@ -34,12 +35,7 @@ pub(crate) fn delete_misdirected(
         if let Some(host) = redirection.host {
             return Ok(host == flow.to);
         }
-        if let Some(is_own) = known_addresses.get(&flow.to) {
-            return Ok(*is_own);
-        }
-        let is_own = is_own_address(flow.to)?;
-        known_addresses.insert(flow.to, is_own);
-        Ok(is_own)
+        own_addresses.contains(flow.to)
     })
 }
 
@@ -50,16 +46,68 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
     })
 }
 
-/// Deletes connections to a port of the host that lead to containers without it, also those of TCP: the containers may be on hosts that
-/// are down. The client's next packet goes to another container, which refuses it, so that the client connects again.
-pub(crate) fn delete_ended((protocol, port): (Protocol, u16), ended: &BTreeSet<SocketAddr>) -> Result<(), KernelError> {
-    let mut conntrack = Conntrack::open()?;
-    for family in Family::BOTH.into_iter().filter(|family| ended.iter().any(|one| Family::of(one.ip()) == *family)) {
-        let mut flows = conntrack.flows(family, protocol, &BTreeSet::from([port]))?;
-        flows.retain(|flow| ended.contains(&SocketAddr::from(flow.answers_from)));
-        conntrack.delete(&flows)?;
+/// Deletes connections to `changed` ports of all hosts that do not lead to a container of the port.
+///
+/// Those to containers that only `earlier` has are deleted with TCP, too: the containers may be on hosts that are down. The client's next
+/// packet goes to another container, which refuses it, so that the client connects again.
+pub(crate) fn delete_without_target(
+    changed: &BTreeSet<(Protocol, u16)>,
+    earlier: &IngressPorts,
+    wanted: &IngressPorts,
+    is_own_address: IsOwnAddress,
+) -> Result<(), KernelError> {
+    let none = BTreeSet::new();
+    let targets = |port| [earlier, wanted].map(|ports| ports.get(&port).map_or(&none, |port| &port.targets));
+    // The kernel looks through its whole table for each request, so all ports of a family and a protocol are one.
+    let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
+    for &(protocol, port) in changed {
+        let [earlier, wanted] = targets((protocol, port));
+        let has_ended = |family| earlier.difference(wanted).any(|target| Family::of(target.ip()) == family);
+        for family in Family::BOTH.into_iter().filter(|family| PROTOCOLS.contains(&protocol) || has_ended(*family)) {
+            requests.entry((family, protocol)).or_default().insert(port);
+        }
+    }
+    let mut own_addresses = OwnAddresses::new(is_own_address);
+    for ((family, protocol), ports) in requests {
+        let mut conntrack = Conntrack::open()?;
+        let mut selected = Vec::new();
+        for flow in conntrack.flows(family, protocol, &ports)? {
+            let ([earlier, wanted], target) = (targets((protocol, flow.port)), SocketAddr::from(flow.answers_from));
+            let is_wrong = match target.ip() {
+                _ if wanted.contains(&target) => false,
+                _ if earlier.contains(&target) => flow.to != target.ip(),
+                _ if !PROTOCOLS.contains(&protocol) => false,
+                // It began while the port had no container.
+                address if address == flow.to => own_addresses.contains(address)?,
+                // An earlier process has redirected it.
+                address => is_ingress_address(address),
+            };
+            selected.extend(is_wrong.then_some(flow));
+        }
+        conntrack.delete(&selected)?;
     }
     Ok(())
+}
+
+/// Asks the kernel only once whether an address belongs to the host.
+struct OwnAddresses {
+    is_own_address: IsOwnAddress,
+    known: BTreeMap<IpAddr, bool>,
+}
+
+impl OwnAddresses {
+    const fn new(is_own_address: IsOwnAddress) -> Self {
+        Self { is_own_address, known: BTreeMap::new() }
+    }
+
+    fn contains(&mut self, address: IpAddr) -> Result<bool, KernelError> {
+        if let Some(is_own) = self.known.get(&address) {
+            return Ok(*is_own);
+        }
+        let is_own = (self.is_own_address)(address)?;
+        self.known.insert(address, is_own);
+        Ok(is_own)
+    }
 }
 
 /// The redirections of [`PROTOCOLS`], by the port of the host.

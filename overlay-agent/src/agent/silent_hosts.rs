@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use super::Agent;
+use super::{Agent, STALE_TIME};
 use crate::ping;
 
 /// How long an agent must be silent until its host is pinged. Without an answer, its containers are removed. Heartbeats are often this
@@ -33,12 +33,17 @@ impl Agent<'_> {
         }
     }
 
-    /// Removes the containers of a host that does not answer, unless its agent has been heard again meanwhile. Returns whether it did.
+    /// Removes the containers of a host that does not answer, or has no valid key, unless its agent has been heard again meanwhile.
+    /// Returns whether it did.
     pub(super) fn handle_ping_result(&mut self, address: SocketAddr, answered: bool) -> bool {
         self.pinged.remove(&address);
-        let is_down = !answered && self.cluster.hosts().any(|host| host.address == address && !host.alive);
+        // Any machine answers pings, also one whose key was replaced because it was stolen.
+        let is_member = self.cluster.may_have_key(address, STALE_TIME);
+        let is_down =
+            !(answered && is_member) && self.cluster.hosts().any(|host| host.address == address && !host.alive);
         if is_down {
-            info!("{address} does not answer: its containers are removed");
+            let reason = if answered { "has sent nothing with a valid key" } else { "does not answer" };
+            info!("{address} {reason}: its containers are removed");
             self.cluster.forget(address);
             self.save_hosts();
         }

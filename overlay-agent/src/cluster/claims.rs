@@ -11,7 +11,7 @@ use std::time::Duration;
 use agent_protocol::{Check, HostParts, Problem, SharedNetwork};
 use ipnet::IpNet;
 use model::interface::first_address;
-use model::{other_parts, preferred_part};
+use model::{Mac, other_parts, preferred_part};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -27,6 +27,8 @@ const MAX_WAIT: Duration = Duration::from_secs(4);
 /// How much later than a request a host must be heard, so that it certainly was alive when the request arrived. Other hosts tell
 /// about a heartbeat for this time.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
+/// How long an accepted container may need until the kernel shows it. If it does not, its ADD has failed.
+const CONNECT_TIME: Duration = Duration::from_secs(3);
 /// How often [`OwnClaim::used`] is written, in seconds.
 const USED_INTERVAL: u64 = 3600;
 
@@ -69,8 +71,15 @@ impl Cluster {
             return Some(Err(problem));
         }
         match self.host_parts(check.vni) {
-            Some(parts) if !check.claim || self.has_free_address(check, &parts) => Some(Ok(Some(parts))),
-            _ if !check.claim || check.host_prefixes.is_empty() => Some(Ok(None)),
+            parts if !check.claim => Some(Ok(parts)),
+            Some(parts) if self.has_free_address(check, &parts) => {
+                if let Some(network) = self.networks.get_mut(&check.vni).filter(|_| check.requested.is_empty()) {
+                    network.accepted.retain(|time| time.elapsed() < CONNECT_TIME);
+                    network.accepted.push_back(Instant::now());
+                }
+                Some(Ok(Some(parts)))
+            }
+            _ if check.host_prefixes.is_empty() => Some(Ok(None)),
             _ => (waited >= MAX_WAIT).then(|| {
                 let what = "this host has not got a part of the subnet yet";
                 let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
@@ -143,9 +152,19 @@ impl Cluster {
             existing.or_else(|| first_address(first?.1))
         };
         let gateways = network.host_prefixes.keys().filter_map(gateway).collect();
+        let gateway_mac = parts.first().map(|(_, part)| self.gateway_mac(vni, *part).to_string());
         let parts: BTreeSet<IpNet> = parts.iter().map(|(_, part)| *part).collect();
         let used = parts.iter().flat_map(|part| self.remote_addresses(vni, *part)).collect();
-        (!parts.is_empty()).then_some(HostParts { parts, gateways, used })
+        (!parts.is_empty()).then_some(HostParts { parts, gateways, gateway_mac, used })
+    }
+
+    /// The MAC address of this host's gateway: that which containers remember, or one made from the id of the host. Its address would
+    /// not do, because another host may get it. `part` tells copies of a virtual machine apart.
+    fn gateway_mac(&self, vni: Vni, part: IpNet) -> Mac {
+        let mut endpoints = self.networks.get(&vni).into_iter().flat_map(|network| &network.local.endpoints);
+        let existing = endpoints.find(|(mac, endpoint)| endpoint.names.is_empty() && mac.is_of_gateway());
+        let Mac([.., a, b, c, d]) = Mac::of_ip(part.addr());
+        existing.map_or(Mac::of_gateway(self.memory.id as u32 ^ u32::from_be_bytes([a, b, c, d])), |(mac, _)| *mac)
     }
 
     /// Replaces this host's claims on parts that belong to other hosts, and begins to use new parts that no other host has claimed earlier.
@@ -252,8 +271,8 @@ impl Cluster {
                 let capacity = capacity(part);
                 (free + capacity.saturating_sub(self.count_addresses(vni, part)), size + capacity)
             });
-            // ADDs that run at the same time must not find the last part full.
-            if size > 0 && free > size / 8 {
+            // A new claim takes a second, so it is made before the parts are full.
+            if size > 0 && free > size / 8 + self.count_connecting(vni) {
                 continue;
             }
             let new = self.choose_part(check, subnet, prefix);
@@ -324,8 +343,7 @@ impl Cluster {
 
     /// The addresses of this host's bridge in a network.
     fn gateways(&self, vni: Vni) -> impl Iterator<Item = IpAddr> {
-        let endpoints = self.networks.get(&vni).into_iter().flat_map(|network| network.local.endpoints.values());
-        endpoints.filter(|endpoint| endpoint.names.is_empty()).flat_map(|gateway| gateway.addresses.iter().copied())
+        self.networks.get(&vni).into_iter().flat_map(|network| network.local.gateways())
     }
 
     /// The addresses in a part that containers on other hosts have.
@@ -359,10 +377,23 @@ impl Cluster {
         (local + self.remote_addresses(vni, part).len()) as u128
     }
 
+    /// Number of containers that may have got an address which the kernel does not show yet.
+    fn count_connecting(&self, vni: Vni) -> u128 {
+        let accepted = self.networks.get(&vni).into_iter().flat_map(|network| &network.accepted);
+        // The bridge gets its address with the first container.
+        let gateway = self.gateways(vni).next().is_none();
+        accepted.filter(|time| time.elapsed() < CONNECT_TIME).count() as u128 + u128::from(gateway)
+    }
+
+    /// Whether one more container gets an address of each subnet. If another part is being claimed, that must be certain.
     fn has_free_address(&self, check: &Check, own: &HostParts) -> bool {
-        let is_free = |part: &&IpNet| capacity(**part) > self.count_addresses(check.vni, **part);
-        let mut subnets = check.host_prefixes.keys();
-        subnets.all(|subnet| own.parts.iter().filter(|part| subnet.contains(*part)).any(|part| is_free(&part)))
+        let vni = check.vni;
+        let is_claiming = self.memory.claims.get(&vni).is_some_and(|own| own.claim.parts.values().any(Option::is_none));
+        let reserved = if is_claiming { self.count_connecting(vni) } else { 0 };
+        check.host_prefixes.keys().all(|subnet| {
+            let parts = own.parts.iter().filter(|part| subnet.contains(*part));
+            parts.map(|part| capacity(*part).saturating_sub(self.count_addresses(vni, *part))).sum::<u128>() > reserved
+        })
     }
 
     /// The other host that has an address: its agent's address, its name, and the container.
@@ -370,12 +401,7 @@ impl Cluster {
         self.others().find_map(|host| {
             let mut endpoints = host.endpoints.get(&check.vni)?.values().map(|record| &record.endpoint);
             let endpoint = endpoints.find(|endpoint| endpoint.addresses.contains(&address))?;
-            let container = match endpoint.names.as_slice() {
-                [] => "the gateway".to_owned(),
-                [id] => id.chars().take(12).collect(),
-                [_, name, ..] => name.clone(),
-            };
-            Some((host.address, host.record.name.clone(), container))
+            Some((host.address, host.record.name.clone(), endpoint.short_name().to_owned()))
         })
     }
 }

@@ -28,8 +28,8 @@ pub struct Memory {
     pub id: HostId,
     /// What this host has claimed.
     pub claims: BTreeMap<Vni, OwnClaim>,
-    /// The other hosts that were heard in the last 30 days.
-    pub hosts: BTreeMap<SocketAddr, KnownHost>,
+    /// The other hosts that were heard in the last 30 days, by [`KnownHost::key`].
+    pub hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
 }
 
 /// A claim of this host.
@@ -70,6 +70,17 @@ impl OwnClaim {
 }
 
 impl KnownHost {
+    /// What tells it from other hosts. A DHCP server may give the address of a host that is down to another one.
+    #[must_use]
+    pub const fn key(&self) -> (SocketAddr, Option<HostId>) {
+        (self.address, self.id)
+    }
+
+    /// Whether this host is `earlier` after an upgrade or a new installation, or both are the same.
+    fn replaces(&self, earlier: &Self) -> bool {
+        self.address == earlier.address && (earlier.id.is_none() || self.name == earlier.name)
+    }
+
     /// For a file that is not written each second: of a host that is alive, only the hour in which it was heard.
     #[must_use]
     pub fn with_rounded_time(&self) -> Self {
@@ -104,36 +115,37 @@ impl Memory {
             tunnels: networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect(),
             claims: claims.clone(),
         };
-        self.hosts.insert(*address, known);
+        if !self.hosts.contains_key(&known.key()) {
+            self.hosts.retain(|_, earlier| !known.replaces(earlier));
+        }
+        self.hosts.insert(known.key(), known);
     }
 
     /// Remembers what another host knows about a host that this one has not heard.
     pub(super) fn add_absent(&mut self, host: &KnownHost) {
-        let is_newer = |known: &KnownHost| known.heard >= host.heard;
-        let is_known = self.hosts.get(&host.address).is_some_and(is_newer)
-            || self.hosts.values().any(|known| known.id.is_some() && known.id == host.id && is_newer(known));
+        let is_same = |known: &&KnownHost| known.replaces(host) || (known.id.is_some() && known.id == host.id);
+        let is_known = self.hosts.values().filter(is_same).any(|known| known.heard >= host.heard);
         if !is_known && host.id != Some(self.id) {
-            self.hosts.insert(host.address, host.clone());
+            self.hosts.insert(host.key(), host.clone());
         }
     }
 
     /// The silent hosts about which hosts that join later must know: those with parts of subnets, and those that are down since the
     /// last day.
-    pub(super) fn absent_hosts(&self, alive: &BTreeSet<SocketAddr>) -> Vec<KnownHost> {
+    pub(super) fn absent_hosts(&self) -> Vec<KnownHost> {
         let now = unix_time();
         let is_absent = |host: &&KnownHost| {
             let silence = now.saturating_sub(host.heard);
             let has_part = !host.claims.is_empty() || !host.tunnels.is_empty();
-            !alive.contains(&host.address) && silence >= ABSENT_AFTER && (has_part || silence < LISTED)
+            silence >= ABSENT_AFTER && (has_part || silence < LISTED)
         };
         self.hosts.values().filter(is_absent).cloned().collect()
     }
 
-    /// Forgets the earlier addresses of hosts whose address has changed. `alive` are the hosts that are heard.
-    pub(super) fn remove_earlier_addresses(&mut self, alive: &BTreeSet<SocketAddr>) {
-        let ids: BTreeSet<HostId> =
-            alive.iter().filter_map(|address| self.hosts.get(address)?.id).chain([self.id]).collect();
-        self.hosts.retain(|address, host| alive.contains(address) || host.id.is_none_or(|id| !ids.contains(&id)));
+    /// Forgets the earlier addresses of hosts whose address has changed. `alive` are the keys of the hosts that are heard.
+    pub(super) fn remove_earlier_addresses(&mut self, alive: &BTreeSet<(SocketAddr, Option<HostId>)>) {
+        let ids: BTreeSet<HostId> = alive.iter().filter_map(|(_, id)| *id).chain([self.id]).collect();
+        self.hosts.retain(|key, host| alive.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct Merged {
     pub(super) remote: RemoteNetwork,
     /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
     pub(super) addresses: Option<HashSet<IpAddr>>,
-    /// The contradictions between this host and others.
+    /// The contradictions between the hosts.
     pub(super) problems: Vec<Problem>,
 }
 
@@ -40,11 +40,10 @@ pub(super) fn merge(vni: Vni, this: &Member, others: &[&Member]) -> Merged {
     for (host, mac, record) in &owners.endpoints {
         let addresses = owners.addresses_of(host, *mac, record);
         let has_mac = owners.macs[mac].1 == host.address;
-        if host.address == this.address {
-            if !has_mac || addresses != record.endpoint.addresses {
-                problems.push(owners.duplicate_address(vni, &own.definition.name, this, *mac, record));
-            }
-        } else if has_mac {
+        if !has_mac || addresses != record.endpoint.addresses {
+            problems.push(owners.duplicate_address(vni, &own.definition.name, this, (host, *mac, record)));
+        }
+        if has_mac && host.address != this.address {
             let Endpoint { names, ports, .. } = record.endpoint.clone();
             remote.endpoints.insert(*mac, RemoteEndpoint { vtep: host.networks[&vni].vtep, addresses, names, ports });
         }
@@ -135,10 +134,13 @@ fn select_members<'a>(
 /// [`EndpointRecord::claim`], then the address of the host.
 type Claim = (u64, SocketAddr);
 
+/// An endpoint, with its host and its MAC address.
+type Published<'a> = (&'a Member, Mac, &'a EndpointRecord);
+
 /// Finds the host of each MAC and IP address.
 #[derive(Default)]
 struct Owners<'a> {
-    endpoints: Vec<(&'a Member, Mac, &'a EndpointRecord)>,
+    endpoints: Vec<Published<'a>>,
     macs: HashMap<Mac, Claim>,
     addresses: HashMap<IpAddr, (Claim, Mac)>,
 }
@@ -166,19 +168,41 @@ impl<'a> Owners<'a> {
         owner == host.address && owner_mac == mac
     }
 
-    /// The problem that an endpoint of this host has an address that a newer endpoint on another host has, too.
-    fn duplicate_address(&self, vni: Vni, network: &str, this: &Member, mac: Mac, record: &EndpointRecord) -> Problem {
-        let lost = record.endpoint.addresses.iter().find(|address| !self.has_address(this, mac, **address));
-        let (address, owner) = match lost {
-            Some(address) => (address.to_string(), self.addresses[address].0.1),
-            None => (mac.to_string(), self.macs[&mac].1),
+    /// The problem that an endpoint has an address that a newer endpoint has, too.
+    fn duplicate_address(&self, vni: Vni, network: &str, this: &Member, older: Published<'_>) -> Problem {
+        let (host, mac, record) = older;
+        let lost = record.endpoint.addresses.iter().find(|address| !self.has_address(host, mac, **address));
+        let (address, ((_, owner), owner_mac)) = match lost {
+            Some(address) => (address.to_string(), self.addresses[address]),
+            None => (mac.to_string(), (self.macs[&mac], mac)),
         };
-        let is_owner = |(host, ..): &&(&Member, Mac, &EndpointRecord)| host.address == owner;
-        let host = self.endpoints.iter().find(is_owner).map_or("", |(host, ..)| &host.record.name);
+        let is_newer = |(host, mac, _): &&Published<'_>| (host.address, *mac) == (owner, owner_mac);
+        let (newer_host, _, newer) = *self.endpoints.iter().find(is_newer).unwrap_or(&older);
+        let place =
+            |host: &Member| if host.address == this.address { "this host" } else { &host.record.name }.to_owned();
         let id = record.endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
-        let what = format!("{address} of {id} on this host now belongs to an endpoint on {host}");
-        let advice = "if the container has moved, delete it here; otherwise give one of the two another address";
-        network_problem(vni, network, host, &what, advice)
+        let (here, there) = (place(host), place(newer_host));
+        let what = format!(
+            "{address} of {id} on {here} now belongs to an endpoint on {there} ({})",
+            newer.endpoint.short_name()
+        );
+        let has_lost_part = |host: &&Member| {
+            let mut parts = host.claims.get(&vni).into_iter().flat_map(|claim| claim.parts.keys());
+            host.claims.contains_key(&vni) && lost.is_some_and(|address| !parts.any(|part| part.contains(address)))
+        };
+        let are_gateways = record.endpoint.names.is_empty() && newer.endpoint.names.is_empty();
+        let advice = match [host, newer_host].into_iter().find(has_lost_part).filter(|_| are_gateways) {
+            Some(later) => format!(
+                "both hosts took the same part of the subnet while they did not hear each other. On {}, stop all containers of the \
+                 network, and start them again. If it has `ingress`, remove and create it in between",
+                place(later)
+            ),
+            None => format!(
+                "if the container has moved, delete it on {here}; otherwise give one of the two another address"
+            ),
+        };
+        let other = if host.address == this.address { newer_host } else { host };
+        network_problem(vni, network, &other.record.name, &what, advice)
     }
 }
 

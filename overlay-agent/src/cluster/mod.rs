@@ -19,7 +19,7 @@ mod tests;
 mod tunnels;
 mod update;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,6 +75,8 @@ pub struct HostStatus {
     pub tunnel: Option<IpAddr>,
     /// Its networks and its tunnel address in each.
     pub networks: BTreeMap<Vni, IpAddr>,
+    /// One of its own addresses in each network in which it has any.
+    pub gateways: BTreeMap<Vni, IpAddr>,
 }
 
 /// What has changed in the cluster.
@@ -137,6 +139,8 @@ struct MemberNetwork {
     joined: bool,
     /// When the endpoints of all its hosts were last known.
     complete: Instant,
+    /// When the containers were accepted that are not in `local` yet, the earliest first.
+    accepted: VecDeque<Instant>,
 }
 
 impl MemberNetwork {
@@ -245,6 +249,12 @@ impl Cluster {
                 self.add_network(vni, local.clone()).await?;
             }
             if let Some(network) = self.networks.get_mut(&vni) {
+                let is_new = |(mac, endpoint): &(&Mac, &Endpoint)| {
+                    let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
+                    !(had_addresses || endpoint.addresses.is_empty() || endpoint.names.is_empty())
+                };
+                let connected = local.endpoints.iter().filter(is_new).count();
+                network.accepted.drain(..connected.min(network.accepted.len()));
                 network.local.clone_from(local);
                 network.is_visitor = false;
             }
@@ -258,7 +268,14 @@ impl Cluster {
     /// Begins to receive the endpoints of a network.
     async fn add_network(&mut self, vni: Vni, local: LocalNetwork) -> anyhow::Result<()> {
         let instance = Instance::start(&self.port, vni, self.this.address, self.notify.clone()).await?;
-        let network = MemberNetwork { instance, local, is_visitor: true, joined: false, complete: Instant::now() };
+        let network = MemberNetwork {
+            instance,
+            local,
+            is_visitor: true,
+            joined: false,
+            complete: Instant::now(),
+            accepted: VecDeque::new(),
+        };
         self.networks.insert(vni, network);
         Ok(())
     }
@@ -304,6 +321,7 @@ impl Cluster {
             silence: self.replicas.silence(host.address),
             tunnel: self.tunnel_of(host),
             networks: host.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect(),
+            gateways: host.networks.iter().filter_map(|(vni, one)| Some((*vni, *one.gateways.first()?))).collect(),
         })
     }
 
@@ -343,6 +361,14 @@ impl Cluster {
         self.others().filter(is_complete).flat_map(|host| host.networks.values().map(|network| network.vtep)).collect()
     }
 
+    /// Whether a host has sent a datagram to this one with a key that is still valid. During `stale_time` after the start, it may have
+    /// sent it to the earlier process.
+    #[must_use]
+    pub fn may_have_key(&self, address: SocketAddr, stale_time: Duration) -> bool {
+        let statistics = self.port.statistics();
+        statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.hosts.age() < stale_time)
+    }
+
     /// Removes a host that is down, with its endpoints. If its agent is heard again, all of them return.
     pub fn forget(&mut self, address: SocketAddr) {
         self.replicas.forget(address);
@@ -372,7 +398,7 @@ impl Cluster {
     /// What has been sent, received and refused until now.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
-        self.port.statistics()
+        self.port.statistics().clone()
     }
 }
 

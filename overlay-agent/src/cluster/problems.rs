@@ -1,6 +1,6 @@
 //! What `cnm overlay` and the log tell an administrator about the cluster.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use super::records::Member;
 use super::{ANSWER_TIMEOUT, Cluster, Problem};
@@ -35,8 +35,12 @@ impl Cluster {
             problem(host, msg, "install the same version of overlay-agent on all hosts")
         });
         // Hosts with WireGuard are known by their address in the tunnels instead, and are reached through them.
-        let is_member = |own: &SocketAddr| self.others().any(|host| host.address == *own);
-        let translated = statistics.translated.iter().filter(|(own, _)| !is_tunnel_address(own.ip()) && is_member(own));
+        let is_unreachable = |host: &&Member| {
+            let is_only_seed = host.networks.is_empty() && self.public_address(host).is_some();
+            !(is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed)
+        };
+        let unreachable = self.others().filter(is_unreachable);
+        let translated = unreachable.filter_map(|host| statistics.translated.get_key_value(&host.address));
         let translated = translated.map(|(own, from)| {
             let host = name(own.ip()).map_or_else(|| own.ip().to_string(), |name| format!("{name} ({})", own.ip()));
             let msg = format!(
@@ -46,11 +50,11 @@ impl Cluster {
             problem(
                 host,
                 msg,
-                "load the kernel module `wireguard` on that host and restart its agent, and encrypt the network; or connect the hosts by a VPN, and set \
-                 `address` to their addresses there",
+                "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; or connect the hosts by a VPN, and \
+                 set `address` to their addresses there",
             )
         });
-        let is_copy = |host: &&Member| host.record.id == Some(self.memory.id) && self.replicas.is_alive(host.address);
+        let is_copy = |host: &&Member| host.record.id == Some(self.memory.id) && self.replicas.is_lasting(host.address);
         let copies = self.others().filter(is_copy).map(|host| {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let details = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; systemctl start overlay-agent";
@@ -66,7 +70,7 @@ impl Cluster {
                 format!("seed {seed}: the host name cannot be resolved"),
                 "correct `seeds` in the configuration, or add the name to the DNS or /etc/hosts",
             )),
-            Some(address) if address == self.own.outside || self.answers_at(address) => None,
+            Some(address) if self.is_own_address(address) || self.answers_at(address) => None,
             Some(_) if self.hosts.age() < ANSWER_TIMEOUT => None,
             Some(address) => {
                 let details = format!(

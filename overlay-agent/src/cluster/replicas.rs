@@ -19,10 +19,12 @@ use crate::networks::Vni;
 pub(super) const HOST: &str = "host";
 /// The key of a [`Claim`](super::records::Claim), with the VNI.
 pub(super) const CLAIM: &str = "claim ";
-/// The key of a silent host, with its address.
+/// The key of a silent host, with its address and its id.
 pub(super) const ABSENT: &str = "absent ";
 /// A host is silent if no host has received a heartbeat from it for this time.
 const SILENT_AFTER: Duration = Duration::from_millis(1300);
+/// The last heartbeats of a process that has ended arrive within this time, because other hosts pass them on.
+const RELAYED_FOR: Duration = Duration::from_secs(3);
 
 /// The last complete state of each host, even if the host is silent.
 ///
@@ -64,6 +66,8 @@ impl Clock {
 #[derive(Default)]
 struct Contact {
     heard: Duration,
+    /// When this process first heard of the host.
+    first_heard: Option<Duration>,
     /// The highest heartbeat of each process of the host's agent, and when it arrived.
     heartbeats: HashMap<u64, (u64, Duration)>,
     /// Whether [`Replicas::forget`] was called since the host was last heard.
@@ -101,6 +105,14 @@ impl Replicas {
 
     pub(super) fn is_alive(&self, address: SocketAddr) -> bool {
         self.silence(address) < SILENT_AFTER
+    }
+
+    /// Whether a host is certainly more than an echo of a process that has ended. One with the id of this host is then a copy of it, and not
+    /// this host at its earlier address.
+    pub(super) fn is_lasting(&self, address: SocketAddr) -> bool {
+        let is_lasting =
+            |contact: &Contact| contact.first_heard.is_some_and(|first| contact.heard >= first + RELAYED_FOR);
+        self.is_alive(address) && self.contacts.get(&address).is_some_and(is_lasting)
     }
 
     /// Removes the state of a host until the host is heard again.
@@ -149,6 +161,7 @@ impl Replicas {
         if heartbeat > last.0 {
             *last = (heartbeat, now);
             contact.heard = now;
+            contact.first_heard.get_or_insert(now);
             contact.forgotten = false;
         }
         last.1

@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::memory::HostId;
+use super::memory::{HostId, KnownHost};
 use super::merge::{merge, merge_changes, number_endpoints, replace_addresses};
 use super::records::{Endpoints, Member, NetworkRecord, changed_endpoints};
 use super::replicas::{ABSENT, CLAIM, HOST};
@@ -117,16 +117,24 @@ impl Cluster {
             return;
         }
         self.remembered = Some(Instant::now());
-        let Self { replicas, memory, this, networks, .. } = self;
+        let Self { replicas, memory, this, networks, port, .. } = self;
         let others = replicas.hosts().filter(|host| host.address != this.address && replicas.is_alive(host.address));
+        let own_id = Some(memory.id);
+        let others = others.filter(|host| host.record.id != own_id || replicas.is_lasting(host.address));
         for host in others.clone() {
             memory.add_live(host);
         }
-        for host in others.clone().flat_map(|host| &host.absent) {
+        // An earlier installation on this host does not return.
+        let is_replaced =
+            |host: &&KnownHost| host.address == this.address && (host.id.is_none() || host.name == this.record.name);
+        for host in others.clone().flat_map(|host| &host.absent).filter(|host| !is_replaced(host)) {
             memory.add_absent(host);
         }
+        memory.remove_earlier_addresses(&others.clone().map(|host| (host.address, host.record.id)).collect());
         let alive: BTreeSet<SocketAddr> = others.clone().map(|host| host.address).collect();
-        memory.remove_earlier_addresses(&alive);
+        // In a large cluster, two hosts may hear of each other only through others for minutes.
+        let unheard: Vec<SocketAddr> = alive.difference(&port.statistics().authenticated).copied().collect();
+        unheard.into_iter().for_each(|address| port.greet(address));
         // A host whose address has changed may still answer pings at the earlier one. It is replaced when all its endpoints have arrived, so
         // that its containers stay connected.
         let is_complete = |host: &&Member| {
@@ -135,14 +143,14 @@ impl Cluster {
         let complete = others.clone().filter(is_complete);
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([memory.id]).collect();
         let is_earlier = |host: &&Member| {
-            let is_silent = host.address != this.address && !alive.contains(&host.address);
+            let is_silent = host.address != this.address && !replicas.is_alive(host.address);
             is_silent && host.record.id.is_some_and(|id| ids.contains(&id))
         };
         let earlier: Vec<SocketAddr> = replicas.hosts().filter(is_earlier).map(|host| host.address).collect();
         let is_first = others.filter_map(|host| host.record.id).all(|id| id > memory.id);
         self.outdated |= !earlier.is_empty();
         earlier.into_iter().for_each(|address| replicas.forget(address));
-        let absent = if is_first { memory.absent_hosts(&alive) } else { vec![] };
+        let absent = if is_first { memory.absent_hosts() } else { vec![] };
         if absent != this.absent {
             this.absent = absent;
             self.unwritten = true;
@@ -170,15 +178,20 @@ impl Cluster {
     async fn write(&mut self) {
         let networks =
             self.member_networks().map(|(vni, network)| (*vni, network.record(self.ingress_subnet(*vni)))).collect();
-        if self.this.networks != networks {
-            self.this.networks = networks;
+        let claims = self.memory.claims.iter().map(|(vni, own)| (*vni, own.claim.clone())).collect();
+        if self.this.networks != networks || self.this.claims != claims {
+            (self.this.networks, self.this.claims) = (networks, claims);
             self.outdated = true;
         }
         let mut entries = encode(&self.this.networks);
         entries.extend(encode(&BTreeMap::from([(HOST, &self.this.record)])));
-        let claims = self.memory.claims.iter().map(|(vni, own)| (format!("{CLAIM}{vni}"), &own.claim));
+        let claims = self.this.claims.iter().map(|(vni, claim)| (format!("{CLAIM}{vni}"), claim));
         entries.extend(encode(&claims.collect()));
-        let absent = self.this.absent.iter().map(|host| (format!("{ABSENT}{}", host.address), host));
+        let absent = self
+            .this
+            .absent
+            .iter()
+            .map(|host| (format!("{ABSENT}{} {}", host.address, host.id.unwrap_or_default()), host));
         entries.extend(encode(&absent.collect()));
         let written = self.hosts.write(&entries).await;
         let hosts: Vec<SocketAddr> = self.others().map(|host| host.address).collect();
@@ -240,11 +253,10 @@ impl Cluster {
 
 impl MemberNetwork {
     fn record(&self, ingress: Option<Ipv4Net>) -> NetworkRecord {
-        let gateways = self.local.endpoints.values().filter(|endpoint| endpoint.names.is_empty());
         NetworkRecord {
             definition: self.local.definition.clone(),
             vtep: self.local.vtep,
-            gateways: gateways.flat_map(|gateway| gateway.addresses.iter().copied()).collect(),
+            gateways: self.local.gateways().collect(),
             generation: self.instance.generation(),
             ingress,
         }

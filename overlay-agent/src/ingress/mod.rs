@@ -41,8 +41,10 @@ pub struct Ingress {
     notifications: Option<Notifications>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
-    /// The ports as they were last written. `None`: unknown.
-    written: Option<IngressPorts>,
+    /// The ports as they were last written. Empty if they are unknown.
+    written: IngressPorts,
+    /// Whether the kernel is known to have no ports and no hosts.
+    is_cleared: bool,
     problems: Vec<Problem>,
 }
 
@@ -58,7 +60,8 @@ impl Ingress {
             started: Instant::now(),
             notifications: None,
             held: Vec::new(),
-            written: None,
+            written: IngressPorts::new(),
+            is_cleared: false,
             problems: Vec::new(),
         })
     }
@@ -144,9 +147,10 @@ impl Ingress {
                 networks.push(Network { vni, device, link, local, remote });
             }
         }
-        if networks.is_empty() && self.written.as_ref().is_some_and(IngressPorts::is_empty) {
+        if networks.is_empty() && self.is_cleared {
             return Ok(());
         }
+        self.is_cleared = false;
         let mut existing: BTreeMap<Target, (IpAddr, Route)> = BTreeMap::new();
         for network in &networks {
             for route in self.linux.routes(Netns::Host, network.link)? {
@@ -168,7 +172,7 @@ impl Ingress {
         self.apply(&new.collect::<Vec<_>>(), EEXIST)?;
         let (ports, problems) = plan::ports(&networks, &addresses, &self.held);
         let devices: BTreeSet<&str> = ports.values().map(|port| port.device.as_str()).collect();
-        let earlier = self.written.take().unwrap_or_default();
+        let earlier = std::mem::take(&mut self.written);
         self.firewall.set_ingress_hosts(&plan::hosts(&networks))?;
         self.firewall.set_ingress_ports(&earlier, &ports)?;
         for device in devices {
@@ -179,7 +183,8 @@ impl Ingress {
             }
         }
         self.problems = problems;
-        self.written = Some(ports);
+        self.written = ports;
+        self.is_cleared = networks.is_empty();
         let is_starting = self.started.elapsed() < STALE_TIME;
         let stale = existing.into_iter().filter(|(target, (address, _))| match addresses.get(target) {
             Some(new) => new != address,

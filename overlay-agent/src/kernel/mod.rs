@@ -49,6 +49,18 @@ pub struct OverlayTables {
     others: Vec<Vni>,
     /// The entries of this host's containers, as of the last update and the notifications since then. `None`: they must be read.
     local: Option<Vec<ListedEntry>>,
+    /// What the firewall accepts, as of the last update.
+    senders: Vec<Senders>,
+    /// The number of the firewall's last change when `senders` were restored.
+    generation: Option<u32>,
+}
+
+/// The hosts from which the firewall accepts the VXLAN packets of a network.
+#[derive(Debug)]
+struct Senders {
+    network: String,
+    vxlan: Vxlan,
+    hosts: Vec<IpAddr>,
 }
 
 /// The result of [`OverlayTables::update`].
@@ -91,6 +103,8 @@ impl OverlayTables {
             links: BTreeMap::new(),
             others: Vec::new(),
             local: None,
+            senders: Vec::new(),
+            generation: None,
         })
     }
 
@@ -136,14 +150,14 @@ impl OverlayTables {
             tables = self.read()?;
         }
         let overlays = tables.overlays();
-        for overlay in &overlays {
-            let hosts = overlay.broadcast_hosts();
-            // After a start, no other host is known yet. The rules of the earlier process stay.
-            if !hosts.is_empty() || !is_starting {
-                let result = self.firewall.set_vxlan_hosts(overlay.name, overlay.vxlan.port, overlay.vxlan.vni, &hosts);
-                problems.extend(result.err().map(|error| error.to_string()));
-            }
-        }
+        let senders = overlays.iter().map(|overlay| Senders {
+            network: overlay.name.to_owned(),
+            vxlan: overlay.vxlan,
+            hosts: overlay.broadcast_hosts(),
+        });
+        // After a start, no other host is known yet. The rules of the earlier process stay.
+        self.senders = senders.filter(|senders| !senders.hosts.is_empty() || !is_starting).collect();
+        problems.extend(self.write_senders());
         let own = overlays.iter().filter(|overlay| is_own(overlay));
         self.links =
             own.clone().map(|overlay| (overlay.vxlan.vni, (overlay.device.index, overlay.bridge.index))).collect();
@@ -151,6 +165,29 @@ impl OverlayTables {
         self.local = Some(overlays.iter().flat_map(Overlay::entries_of_containers).collect());
         self.others = others;
         Ok(Update { networks, problems })
+    }
+
+    /// Writes the hosts that may send VXLAN packets again, if any rule of the firewall has changed: ADD and `cnm repair` create deleted
+    /// rules without hosts. Returns one sentence for each change that the kernel has refused.
+    ///
+    /// A subscription to the changes would slow down kube-proxy, because the kernel then describes each of its rules.
+    pub fn restore_senders(&mut self) -> Vec<String> {
+        if self.senders.is_empty() {
+            return Vec::new();
+        }
+        let generation = self.firewall.generation().ok();
+        if std::mem::replace(&mut self.generation, generation) == generation {
+            Vec::new()
+        } else {
+            self.write_senders()
+        }
+    }
+
+    fn write_senders(&mut self) -> Vec<String> {
+        let write = |Senders { network, vxlan, hosts }: &Senders| {
+            self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts).err()
+        };
+        self.senders.iter().filter_map(write).map(|error| error.to_string()).collect()
     }
 
     /// Changes only the entries for some endpoints of other hosts, without a look at the others. `earlier` has their values at the last

@@ -22,13 +22,13 @@ pub const KEY_SIZE: usize = 32;
 
 /// The keys of the cluster. The first one encrypts, all of them decrypt.
 #[derive(Clone)]
-pub struct Keys(Vec<XChaCha20Poly1305>);
+pub struct Keys(Vec<[u8; KEY_SIZE]>);
 
 impl Keys {
     /// Creates the keys from their bytes.
     #[must_use]
     pub fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
-        Self(keys.iter().map(|key| XChaCha20Poly1305::new(key.into())).collect())
+        Self(keys.to_vec())
     }
 
     /// A key that everybody knows, for `insecure = true`. It detects damaged datagrams, but not attackers.
@@ -37,11 +37,16 @@ impl Keys {
         Self::new(&[[0; KEY_SIZE]])
     }
 
+    /// Whether each of the `other` keys is one of these.
+    pub(super) fn contains_all(&self, other: &Self) -> bool {
+        other.0.iter().all(|key| self.0.contains(key))
+    }
+
     /// Encrypts a datagram of a version.
     pub(super) fn seal(&self, version: u8, header: &Header, payload: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE] = rand::random();
         let text = [&header.encode(), payload].concat();
-        let sealed = self.0[0].encrypt(&XNonce::from(nonce), Payload { msg: &text, aad: &[version] });
+        let sealed = cipher(&self.0[0]).encrypt(&XNonce::from(nonce), Payload { msg: &text, aad: &[version] });
         [&[version], &nonce[..], &sealed.expect("only messages of more than 256 GB are refused")].concat()
     }
 
@@ -58,12 +63,15 @@ impl Keys {
         if sealed.len() < Header::SIZE + TAG {
             return Err(Rejection::Malformed);
         }
-        let open =
-            |key: &XChaCha20Poly1305| key.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &[version] }).ok();
+        let open = |key| cipher(key).decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &[version] }).ok();
         let mut text = self.0.iter().find_map(open).ok_or(Rejection::WrongKey)?;
         let payload = text.split_off(Header::SIZE);
         Ok((Header::decode(&text).ok_or(Rejection::Malformed)?, payload))
     }
+}
+
+fn cipher(key: &[u8; KEY_SIZE]) -> XChaCha20Poly1305 {
+    XChaCha20Poly1305::new(key.into())
 }
 
 /// The header of a datagram.

@@ -16,7 +16,7 @@ mod statistics;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use async_trait::async_trait;
@@ -74,10 +74,9 @@ pub struct Port {
     statistics: Arc<Mutex<Statistics>>,
 }
 
-struct Outgoing {
-    to: SocketAddr,
-    instance: u32,
-    message: Vec<u8>,
+enum Outgoing {
+    Message { to: SocketAddr, instance: u32, message: Vec<u8> },
+    Greeting(SocketAddr),
 }
 
 impl Port {
@@ -114,13 +113,18 @@ impl Port {
     /// Sends a message of an instance that chitchat has not made itself.
     pub fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
         // Fails only if the port is closed, which `Instance` reports.
-        let _ = self.outbox.send(Outgoing { to, instance, message });
+        let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
-    /// What has been sent, received and refused until now.
-    #[must_use]
-    pub fn statistics(&self) -> Statistics {
-        self.statistics.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Makes another process answer with an empty datagram.
+    pub fn greet(&self, to: SocketAddr) {
+        // Fails only if the port is closed, which `Instance` reports.
+        let _ = self.outbox.send(Outgoing::Greeting(to));
+    }
+
+    /// What has been sent, received and refused until now. Nothing is sent or received as long as the result exists.
+    pub fn statistics(&self) -> MutexGuard<'_, Statistics> {
+        self.statistics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -158,7 +162,7 @@ impl Socket for InstanceSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let message = message.serialize_to_vec();
         self.processes.replace(&message);
-        let outgoing = Outgoing { to, instance: self.instance, message };
+        let outgoing = Outgoing::Message { to, instance: self.instance, message };
         self.outbox.send(outgoing).map_err(|_| anyhow::anyhow!("the UDP port is closed"))
     }
 
@@ -210,22 +214,34 @@ struct Peer {
 impl<D: Datagrams> Worker<D> {
     async fn run(mut self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
         let mut buffer = [0; MAX_SIZE + 1];
+        let mut earlier_keys = self.keys.borrow().clone();
         loop {
             tokio::select! {
-                message = outgoing.recv() => match message {
-                    Some(Outgoing { to, instance, message }) => self.send(to, instance, message).await,
-                    None => return,
-                },
-                received = self.datagrams.recv_from(&mut buffer) => match received {
-                    Ok((size, from)) => {
-                        if let Err(rejection) = self.receive(&buffer[..size], from).await {
-                            self.update_statistics(|statistics| statistics.reject(from.ip(), rejection));
+                            Ok(()) = self.keys.changed() => {
+                                let keys = self.keys.borrow_and_update().clone();
+                                if !keys.contains_all(&earlier_keys) {
+                                    self.update_statistics(|statistics| {
+            statistics.authenticated.clear();
+            statistics.has_removed_key = true;
+            });
+                                }
+                                earlier_keys = keys;
+                            }
+                            message = outgoing.recv() => match message {
+                                Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
+                                Some(Outgoing::Greeting(to)) => self.send_empty(to, 0).await,
+                                None => return,
+                            },
+                            received = self.datagrams.recv_from(&mut buffer) => match received {
+                                Ok((size, from)) => {
+                                    if let Err(rejection) = self.receive(&buffer[..size], from).await {
+                                        self.update_statistics(|statistics| statistics.reject(from.ip(), rejection));
+                                    }
+                                }
+                                // An ICMP error for an earlier datagram: the other host's agent is not running.
+                                Err(error) => debug!("receive datagram: {error}"),
+                            },
                         }
-                    }
-                    // An ICMP error for an earlier datagram: the other host's agent is not running.
-                    Err(error) => debug!("receive datagram: {error}"),
-                },
-            }
         }
     }
 
@@ -283,7 +299,10 @@ impl<D: Datagrams> Worker<D> {
         session.accept(header.counter)?;
         let hello = if header.parts == 0 { Hello::decode(&payload) } else { None };
         let message = if header.parts == 0 { None } else { session.add(&header, payload)? };
-        self.update_statistics(|statistics| statistics.received += datagram.len() as u64);
+        self.update_statistics(|statistics| {
+            statistics.received += datagram.len() as u64;
+            statistics.authenticated.insert(from);
+        });
 
         let peer = self.peers.entry(from).or_default();
         let is_new = peer.session != header.from;
@@ -294,7 +313,7 @@ impl<D: Datagrams> Worker<D> {
                 let own = self.address.ip();
                 self.update_statistics(|statistics| {
                     statistics.note_address(hello.address, from);
-                    statistics.is_behind_nat |= hello.seen.is_some_and(|seen| seen.ip() != own);
+                    statistics.public_addresses.extend(hello.seen.map(|seen| seen.ip()).filter(|seen| *seen != own));
                 });
             }
         }

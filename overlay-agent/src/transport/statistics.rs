@@ -1,6 +1,6 @@
 //! Counts what was sent, received and refused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -38,10 +38,14 @@ pub struct Statistics {
     pub rejected: BTreeMap<Rejection, u64>,
     /// When a datagram of each sender was last refused, and why. Only the first thousand senders are listed.
     pub senders: BTreeMap<(IpAddr, Rejection), Instant>,
-    /// The hosts whose datagrams arrive from another address than their own, with that address.
+    /// The hosts of which datagrams have arrived from another address than their own, with that address.
     pub translated: BTreeMap<SocketAddr, SocketAddr>,
-    /// Whether datagrams of this host arrive from another address than its own.
-    pub is_behind_nat: bool,
+    /// The other addresses than its own from which datagrams of this host arrive. Empty unless it is behind NAT.
+    pub public_addresses: BTreeSet<IpAddr>,
+    /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is still valid.
+    pub authenticated: BTreeSet<SocketAddr>,
+    /// Whether a key was removed from the configuration while this process ran.
+    pub has_removed_key: bool,
 }
 
 impl Statistics {
@@ -54,9 +58,7 @@ impl Statistics {
 
     /// Notes from which address the datagrams of a host arrive.
     pub(super) fn note_address(&mut self, own: SocketAddr, from: SocketAddr) {
-        if own == from {
-            self.translated.remove(&own);
-        } else if self.translated.len() < MAX_SENDERS {
+        if own != from && self.translated.len() < MAX_SENDERS {
             self.translated.insert(own, from);
         }
     }

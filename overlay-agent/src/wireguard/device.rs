@@ -69,8 +69,8 @@ impl Device {
         // forward forged VXLAN packets of containers and of its LAN, and the receiver would take them for its own.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
+        changes.extend(self.mtu()?.filter(|mtu| *mtu != link.mtu).map(|mtu| Change::Mtu(name.clone(), mtu)));
         if !link.up {
-            changes.push(Change::Mtu(name.clone(), self.mtu()?));
             changes.push(Change::Up(name.clone(), true));
         }
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
@@ -86,8 +86,9 @@ impl Device {
         Ok((public_key, settings.peers))
     }
 
-    /// The MTU: that of the interface with this host's address, minus the headers of WireGuard.
-    fn mtu(&mut self) -> Result<u32, KernelError> {
+    /// The MTU: that of the interface with this host's address, minus the headers of WireGuard. `None` if the host has no interface to
+    /// others at the moment.
+    fn mtu(&mut self) -> Result<Option<u32>, KernelError> {
         let addresses = self.linux.all_addresses(Netns::Host)?;
         let index = addresses.iter().find(|(_, net)| net.addr() == self.endpoint.ip()).map(|(index, _)| *index);
         let link = index.map(|index| self.linux.link(Netns::Host, &LinkName::Index(index))).transpose()?.flatten();
@@ -96,7 +97,7 @@ impl Device {
             None => self.linux.default_link(Netns::Host)?,
             link => link,
         };
-        Ok(link.map_or(1500, |Link { mtu, .. }| mtu).saturating_sub(OVERHEAD).max(MIN_MTU))
+        Ok(link.map(|Link { mtu, .. }| mtu.saturating_sub(OVERHEAD).max(MIN_MTU)))
     }
 
     /// Enables IPv6 on the device, if the host has disabled it for new ones.

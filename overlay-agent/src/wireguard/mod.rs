@@ -53,6 +53,8 @@ pub struct TunnelHost {
     pub tunnel: Tunnel,
     /// Whether it is behind NAT.
     pub is_behind_nat: bool,
+    /// Its address in `seeds`, if NAT translates that to its own one, as in most clouds.
+    pub public_address: Option<IpAddr>,
     /// Whether it has an encrypted network in common with this host.
     pub has_traffic: bool,
 }

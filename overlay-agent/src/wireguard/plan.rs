@@ -168,9 +168,11 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION))
 }
 
-/// The addresses at which a host may answer: where seeds hear it, if it is behind NAT, then its own one, for hosts in the same network.
+/// The addresses at which a host may answer: its public one, where seeds hear it, if it is behind NAT, then its own one, for hosts in the
+/// same network.
 fn endpoints(own: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
-    let mut endpoints: Vec<SocketAddr> = Vec::new();
+    let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
+    let mut endpoints = Vec::from_iter(public);
     if host.is_behind_nat {
         let heard = hosts.iter().filter_map(|seed| seed.tunnel.heard.get(&host.id));
         endpoints.extend(heard);

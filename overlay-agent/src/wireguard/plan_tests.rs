@@ -16,7 +16,7 @@ fn host(id: u8, is_behind_nat: bool) -> TunnelHost {
         heard: BTreeMap::new(),
         relay: None,
     };
-    TunnelHost { id: id.into(), tunnel, is_behind_nat, has_traffic: true }
+    TunnelHost { id: id.into(), tunnel, is_behind_nat, public_address: None, has_traffic: true }
 }
 
 fn keys(numbers: &[u8]) -> PresharedKeys {

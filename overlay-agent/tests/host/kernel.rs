@@ -327,6 +327,11 @@ fn the_firewall_accepts_the_hosts_that_receive_broadcasts() {
     assert_eq!(senders(&overlay), [true, true]);
     overlay.update(&remote(&[("192.0.2.9", &[])]));
     assert_eq!(senders(&overlay), [false, true]);
+    overlay.run("nft flush ruleset");
+    overlay.install_firewall(&[]);
+    assert_eq!(senders(&overlay), [false, false]);
+    overlay.restore_senders();
+    assert_eq!(senders(&overlay), [false, true]);
     overlay.update(&RemoteNetwork::default());
     assert_eq!(senders(&overlay), [false, false]);
 }

@@ -56,6 +56,12 @@ impl<'a> Overlay<'a> {
         self.update_all(&BTreeMap::from([(VNI, remote.clone())]))
     }
 
+    /// Lets the agent look whether the firewall has changed.
+    pub(crate) fn restore_senders(&mut self) {
+        let kernel = &mut self.kernel;
+        assert_eq!(self.host.enter(|| kernel.restore_senders()), [""; 0]);
+    }
+
     pub(crate) fn update_all(&mut self, remote: &BTreeMap<Vni, RemoteNetwork>) -> Update {
         let kernel = &mut self.kernel;
         let update = self.host.enter(|| kernel.update(remote)).expect("the kernel can be read");

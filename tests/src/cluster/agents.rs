@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::daemon::Daemon;
@@ -124,6 +125,23 @@ impl Agents {
         Duration::from_nanos(threads.map(time).sum())
     }
 
+    /// Counts how often a host's agent opens a netlink socket of netfilter while `work` runs.
+    ///
+    /// # Panics
+    /// If it does not run.
+    #[track_caller]
+    pub fn count_netfilter_sockets(&self, host: &Node, work: impl FnOnce()) -> usize {
+        let (pid, _) = process(host);
+        let strace = host.start("strace", &["-e", "trace=socket", "-p", &pid.to_string()]);
+        eventually("strace is attached", || {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a running process");
+            if status.contains("TracerPid:\t0\n") { Err(status) } else { Ok(()) }
+        });
+        work();
+        strace.signal(Signal::SIGTERM);
+        strace.finish().error_text().matches("NETLINK_NETFILTER").count()
+    }
+
     /// What `cnm overlay --json` prints on a host. Waits for an agent that was started a moment ago.
     ///
     /// # Panics
@@ -139,6 +157,49 @@ impl Agents {
             }
             serde_json::from_str(&finished.text()).map_err(|error| error.to_string())
         })
+    }
+
+    /// Waits until `cnm overlay` of a host shows this number of other hosts whose agents run.
+    ///
+    /// # Panics
+    /// If it does not.
+    #[track_caller]
+    pub fn wait_for_hosts(&self, host: &Node, count: usize) {
+        eventually(&format!("{} knows {count} other hosts", host.label()), || {
+            let status = self.status(host);
+            let alive = status["hosts"].as_array().into_iter().flatten().filter(|other| other["alive"] == true);
+            if alive.count() == count { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+
+    /// Waits until `cnm overlay` of a host shows a problem with all these words.
+    ///
+    /// # Panics
+    /// If it does not.
+    #[track_caller]
+    pub fn wait_for_problem(&self, host: &Node, words: &[&str]) {
+        eventually(&format!("{} reports {words:?}", host.label()), || {
+            let problems = self.problems(host);
+            let has_all = |text: &String| words.iter().all(|word| text.contains(word));
+            if problems.iter().any(has_all) { Ok(()) } else { Err(format!("{problems:#?}")) }
+        });
+    }
+
+    /// Waits until `cnm overlay` of a host shows no problem.
+    ///
+    /// # Panics
+    /// If it does.
+    #[track_caller]
+    pub fn wait_for_no_problems(&self, host: &Node) {
+        eventually(&format!("{} reports no problem", host.label()), || match self.problems(host) {
+            problems if problems.is_empty() => Ok(()),
+            problems => Err(format!("{problems:#?}")),
+        });
+    }
+
+    #[track_caller]
+    fn problems(&self, host: &Node) -> Vec<String> {
+        self.status(host)["problems"].as_array().expect("a list of problems").iter().map(Value::to_string).collect()
     }
 }
 

@@ -155,10 +155,31 @@ impl Node {
         self.plan.uplink(cable)
     }
 
+    /// Runs `cnm` on the host, and returns its output.
+    ///
+    /// # Panics
+    /// If it fails.
+    #[track_caller]
+    pub fn cnm(&self, line: &str) -> String {
+        let plugins = self.plugins();
+        self.run(&format!("env CNI_PATH={} {} {line}", plugins.folder(), plugins.program("cnm").display()))
+    }
+
     /// The router's interface at the other end of a cable (from 0).
     #[must_use]
     pub fn port(&self, cable: usize) -> String {
         self.plan.port(self.number, cable)
+    }
+}
+
+impl Drop for Node {
+    /// Prints the output of `overlay-agent` if the test has failed.
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Some(log) = self.read_file("/run/overlay-agent.log")
+        {
+            eprintln!("overlay-agent of {}:\n{log}", self.label());
+        }
     }
 }
 

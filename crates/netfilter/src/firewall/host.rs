@@ -50,6 +50,14 @@ impl HostFirewall {
         }
     }
 
+    /// A number that changes with each change of any rule of nftables.
+    ///
+    /// # Errors
+    /// When the kernel has no nf_tables.
+    pub fn generation(&mut self) -> Result<u32, KernelError> {
+        self.required_nft()?.generation()
+    }
+
     /// The socket for nf_tables. `None` if this kernel has no nf_tables, and therefore no rules in it.
     pub(super) fn nft(&mut self) -> Result<Option<&mut Nft>, KernelError> {
         match self.required_nft() {

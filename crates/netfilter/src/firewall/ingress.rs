@@ -26,15 +26,9 @@ impl HostFirewall {
     /// When the kernel refuses the change.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
-        ports::set(self.required_nft()?, earlier, wanted)?;
-        for (port, before) in earlier {
-            let mut ended = before.targets.clone();
-            ended.retain(|target| wanted.get(port).is_none_or(|now| !now.targets.contains(target)));
-            if !ended.is_empty() {
-                connections::delete_ended(*port, &ended)?;
-            }
-        }
-        Ok(())
+        let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
+        changed.extend(earlier.keys().filter(|port| !wanted.contains_key(port)));
+        connections::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
     /// Tells the bridges which host has which ingress addresses.

@@ -78,8 +78,11 @@ async fn an_ip_address_belongs_to_the_newer_container() {
     let endpoints = &lab.agent(2).remote()[&7].endpoints;
     assert_eq!(endpoints[&mac(7, 1, 9)].addresses, BTreeSet::from([ip(0, 0)]));
     assert_eq!(endpoints[&mac(7, 0, 0)].addresses, BTreeSet::new(), "its MAC address is still there");
-    assert_eq!(lab.agent(0).problems().len(), 1);
-    assert_eq!(lab.agent(1).problems(), []);
+    for (host, older, newer) in [(0, "this host", "host1"), (1, "host0", "this host"), (2, "host0", "host1")] {
+        let problems = lab.agent(host).problems();
+        let msg = format!("on {older} now belongs to an endpoint on {newer} (web)");
+        assert!(matches!(&problems[..], [problem] if problem.msg.ends_with(&msg)), "{problems:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

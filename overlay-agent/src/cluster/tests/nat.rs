@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use agent_protocol::SharedNetwork;
+
 use super::SECOND;
-use super::lab::{Host, KEY, Lab};
+use super::lab::{Host, KEY, Lab, definition};
 use crate::cluster::{Cluster, Memory, OwnAddresses};
 use crate::config::Config;
 use crate::wireguard::tunnel_address;
@@ -45,8 +47,24 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
         assert!(!lab.agent(host).needs_tunnel_address(), "no other host has answered yet");
     }
     lab.run(SECOND * 3).await;
-    assert!(hosts.iter().all(|host| lab.agent(*host).needs_tunnel_address()));
-    assert_eq!(lab.agent(0).hosts().count(), 1, "they have told nothing under the wrong address");
+    assert!(hosts.iter().all(|host| !lab.agent(*host).needs_tunnel_address()), "they have no encrypted network");
+    let problems = lab.agent(0).problems();
+    assert!(problems.iter().any(|problem| problem.msg.contains("(192.168.1.2) is behind NAT")), "{problems:?}");
+
+    for host in hosts {
+        let network = SharedNetwork {
+            name: "network7".into(),
+            vni: 7,
+            port: 4789,
+            mtu: None,
+            subnets: definition(7).subnets,
+            host_prefixes: BTreeMap::new(),
+            encrypted: true,
+            ingress: false,
+        };
+        lab.agent(host).define_network(network);
+        assert!(lab.agent(host).needs_tunnel_address());
+    }
 
     for host in hosts {
         start_behind_nat(&mut lab, host, true).await;
@@ -55,6 +73,8 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
         lab.create(host, 7, 0..3).await;
     }
     lab.settle(SECOND * 10).await;
+    // Until the earlier address is forgotten.
+    lab.run(SECOND * 3).await;
     for host in hosts {
         assert!(!lab.agent(host).needs_tunnel_address());
         assert_eq!(lab.agent(host).problems(), []);

@@ -65,6 +65,12 @@ fn port_key((protocol, port): (Protocol, u16)) -> Key {
     Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
+/// The port of an element of [`PORTS`].
+fn port_of(element: &Element) -> Option<(Protocol, u16)> {
+    let [protocol, _, _, _, high, low, ..] = element.key[..] else { return None };
+    Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
+}
+
 /// The element by which packets to a port find its chain.
 fn element(port: (Protocol, u16)) -> Element {
     Element { verdict: Some(Verdict::Jump(chain_name(port))), ..Element::new(&PORTS, port_key(port)) }
@@ -143,11 +149,16 @@ fn is_remote(element: &Element) -> bool {
 }
 
 /// Publishes exactly these ports. `earlier` are those of the last call; their rules are written again only if some are missing.
-pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
+/// Returns the ports whose rules were written or deleted.
+pub(crate) fn set(
+    nft: &mut Nft,
+    earlier: &IngressPorts,
+    wanted: &IngressPorts,
+) -> Result<BTreeSet<(Protocol, u16)>, KernelError> {
+    let mut written = BTreeSet::new();
     if wanted.is_empty() && nft.elements(&[&PORTS])?.is_empty() {
-        return Ok(());
+        return Ok(written);
     }
-    let mut written = HashSet::new();
     let mut is_complete = false;
     while !is_complete {
         let mut some = Vec::new();
@@ -193,6 +204,7 @@ pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) 
                 let keys: HashSet<Vec<u8>> = wanted.keys().map(|port| element(*port).key).collect();
                 for old in existing.into_values().filter(|element| !keys.contains(&element.key)) {
                     let chain = old.target().map(str::to_owned);
+                    some.extend(port_of(&old));
                     steps.push(Step::DeleteElement(old));
                     steps.extend(chain.map(|name| Step::DeleteChain(INET, name)));
                 }
@@ -201,7 +213,7 @@ pub(crate) fn set(nft: &mut Nft, earlier: &IngressPorts, wanted: &IngressPorts) 
         })?;
         written.extend(some);
     }
-    Ok(())
+    Ok(written)
 }
 
 /// The steps after which the sets have exactly the [`hairpins`] and [`local_ports`] of these ports.

@@ -35,7 +35,7 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
     });
     let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).with("underlay", "up0").subnet("10.94.0.0/16");
     let conf = conf.with_nat();
-    let [(one, _), (_two, there)] = [first, second].map(|host| host.attach(&conf, "web"));
+    let [(one, _), (two, there)] = [first, second].map(|host| host.attach(&conf, "web"));
     one.assert_reaches(there.ip());
 
     // As if the DHCP server had assigned another address.
@@ -46,6 +46,36 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
     one.assert_reaches(there.ip());
     let problems = agents.status(second)["problems"].to_string();
     assert!(problems.contains(&format!("has changed from {early} to {subnet}.77")), "{problems}");
+    assert!(!problems.contains("is a copy"), "{problems}");
+    second.check(&conf.clone().prev_result(&there), &two).succeeds_silently();
+    let (_new, result) = second.attach(&conf, "new");
+    assert_eq!(result.ip().to_string(), "10.94.2.3", "the host keeps its part");
+}
+
+/// As if a DHCP server had given it the address.
+#[test]
+fn a_new_host_with_the_address_of_a_dead_one_gets_another_part_and_another_mac_address() {
+    let mut cluster = Cluster::build(Plan::hosts(2).switched());
+    let mut agents = Agents::start(&cluster);
+    let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).subnet("10.94.0.0/16").with_nat();
+    let [(client, _), (dead, before)] = [1, 2].map(|number| cluster.host(number).attach(&conf, "web"));
+    client.assert_reaches(before.ip());
+    agents.kill(cluster.host(2));
+    drop(dead);
+    cluster.stop(2);
+    eventually("the host is down for some seconds", || match shown(&agents, cluster.host(1), "h2") {
+        host if host["down"] == true && host["silenceSeconds"].as_f64() > Some(7.0) => Ok(()),
+        host => Err(host.to_string()),
+    });
+    cluster.replace(2);
+    let (host, seed) = (cluster.host(2), cluster.host(1).vtep(Family::V4));
+    host.write_file("/run/overlay-agent.toml", format!("name = 'new'\nseeds = ['{seed}']\nkey = {AGENT_KEY:?}\n"));
+    agents.restart(host);
+    agents.wait_for_hosts(host, 1);
+    let (_new, after) = host.attach(&conf, "web");
+    assert_ne!(after.gateway(0), before.gateway(0));
+    assert_ne!(after.mac("ov94"), before.mac("ov94"));
+    client.assert_reaches(after.ip());
 }
 
 #[test]

@@ -82,10 +82,7 @@ fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_t
         agents.restart(host);
     }
     for host in cluster.hosts() {
-        eventually("the agents know each other", || match agents.status(host)["hosts"].as_array() {
-            Some(hosts) if hosts.len() == 2 => Ok(()),
-            hosts => Err(format!("{hosts:?}")),
-        });
+        agents.wait_for_hosts(host, 2);
     }
     let network = Overlay::new("shop", 94).with("bridge", "ov94");
     let mut capture = cluster.router().capture();
@@ -132,4 +129,34 @@ fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_t
     });
     two.assert_reaches(at_one.ip());
     assert_no_clear_text(&mut capture);
+}
+
+#[test]
+fn closed_ports_are_reported_and_the_mtu_follows_that_of_the_host() {
+    require_features(&[Feature::WireGuard]);
+    let cluster = Cluster::with_hosts(2);
+    let (first, second) = (cluster.host(1), cluster.host(2));
+    let drop_port = |port: u16| {
+        let rule = format!("chain in {{ type filter hook input priority 0; udp dport {port} drop; }}");
+        second.write_file(
+            "/run/closed.nft",
+            format!("table inet closed\ndelete table inet closed\ntable inet closed {{\n{rule}\n}}\n"),
+        );
+        second.run("nft -f /run/closed.nft");
+    };
+    drop_port(4795);
+    let agents = Agents::start(&cluster);
+    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, 1));
+    let [(one, _), (_two, at_two)] = [first, second].map(|host| host.attach(&shop(), "web"));
+    agents.wait_for_problem(first, &["h2", "4795"]);
+    drop_port(4789);
+    agents.wait_for_problem(first, &["h2", "UDP port 4789", "cnmwg"]);
+    second.run("nft delete table inet closed");
+    one.assert_reaches(at_two.ip());
+
+    first.run("ip link set up0 mtu 1400");
+    eventually("the device has the new MTU", || match first.link("cnmwg").mtu {
+        1320 => Ok(()),
+        mtu => Err(mtu.to_string()),
+    });
 }

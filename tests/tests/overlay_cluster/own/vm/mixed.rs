@@ -17,10 +17,7 @@ fn a_host_of_the_released_version_shares_only_the_networks_without_encryption() 
         agents.restart_with(host, plugins);
     }
     for (host, _) in hosts {
-        eventually("the agents know each other", || match agents.status(host)["hosts"].as_array() {
-            Some(hosts) if hosts.len() == 2 => Ok(()),
-            hosts => Err(format!("{hosts:?}")),
-        });
+        agents.wait_for_hosts(host, 2);
     }
     let mut capture = cluster.router().capture();
     let plain = Conf::new("vxlan-overlay", "plain").with("vni", 95).subnet("10.95.0.0/16").with_nat();

@@ -96,13 +96,18 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         }
     }
     cluster.heal();
-    cluster.hosts().for_each(|host| agents.restart_with(host, &new));
+    // The other agents go on, so that they must correct their tables themselves.
+    stopped.iter().for_each(|number| agents.restart_with(cluster.host(*number), versions[number]));
     // An agent that did not run may have entries for the earlier address of a host. It keeps them for a minute, because the host may only be
     // unable to reach a seed.
     #[expect(clippy::disallowed_methods, reason = "nothing shows when the minute is over")]
     std::thread::sleep(Duration::from_secs(60));
     let network = Overlay::new("shop", 94).with("bridge", "ov94");
-    cluster.assert_tables_exact(&network, &(1..=MOST_HOSTS).collect::<Vec<_>>());
+    let all: Vec<usize> = (1..=MOST_HOSTS).collect();
+    cluster.assert_tables_exact(&network, &all);
+    cluster.hosts().for_each(|host| agents.restart_with(host, &new));
+    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, MOST_HOSTS - 1));
+    cluster.assert_tables_exact(&network, &all);
     let addresses: BTreeSet<_> = containers.values().map(|(_, _, result)| result.ip()).collect();
     assert_eq!(addresses.len(), containers.len(), "an address belongs to two containers");
     let (_, client, own) = containers.first_key_value().expect("some containers are left").1;

@@ -1,0 +1,133 @@
+//! The parts of a subnet that hosts claim through `overlay-agent`.
+
+use std::collections::BTreeSet;
+
+use cnm_tests::Conf;
+use cnm_tests::cluster::{Agents, Cluster, Family, Overlay, Plan};
+use serde_json::json;
+
+use super::{Container, Fabric};
+
+#[test]
+fn two_hosts_cannot_assign_the_same_addresses() {
+    let fabric = Fabric::<Agents>::with_hosts(3);
+    // The part of the third host.
+    let range = json!([{ "subnet": "10.94.0.0/16", "rangeStart": "10.94.3.9", "rangeEnd": "10.94.3.99" }]);
+    let own_range = fabric.conf.clone().without("ipam").range_set(range);
+    let (_first, _) = fabric.cluster.host(1).attach(&own_range, "first");
+    let _second = fabric.attach(2, "second");
+    fabric.assert_tables_exact(&[1, 2]);
+    fabric.cluster.host(2).assert_add_fails(&own_range, 7, &["10.94.3.9", "h1"]);
+    let host = fabric.cluster.host(3);
+    fabric.plane.wait_for_hosts(host, 2);
+    // Its address selects the part with this range, so it gets the next one.
+    assert_eq!(fabric.attach(3, "third").ip.to_string(), "10.94.4.2");
+}
+
+#[test]
+fn hosts_whose_addresses_end_alike_get_different_parts_of_the_subnet() {
+    // On a routed underlay, the address of each host ends with 1.
+    let cluster = Cluster::build(Plan::hosts(5));
+    let agents = Agents::start(&cluster);
+    let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).subnet("10.94.0.0/16").with_nat();
+    let containers = std::thread::scope(|scope| {
+        let (cluster, conf) = (&cluster, &conf);
+        let attach = |host| scope.spawn(move || cluster.host(host).attach(conf, "web"));
+        let threads: Vec<_> = [1, 2, 3, 4, 5].map(attach).into();
+        threads.into_iter().map(|thread| thread.join().expect("a container")).collect::<Vec<_>>()
+    });
+    let parts: BTreeSet<String> = containers.iter().map(|(_, result)| result.gateway(0).to_string()).collect();
+    let expected = [1, 2, 3, 4, 5].map(|number| format!("10.94.{number}.1"));
+    assert_eq!(parts, expected.into());
+    cluster.assert_tables_exact(&Overlay::new("overlay", 94).with("bridge", "ov94"), &[1, 2, 3, 4, 5]);
+    for (container, own) in &containers {
+        let others = containers.iter().filter(|(_, other)| other.ip() != own.ip());
+        others.for_each(|(_, other)| container.assert_reaches(other.ip()));
+    }
+    // The part stays the same without the agent.
+    let host = cluster.host(3);
+    drop(agents);
+    let (_new, result) = host.attach(&conf, "new");
+    assert_eq!(result.gateway(0), containers[2].1.gateway(0));
+}
+
+#[test]
+fn an_address_of_a_container_on_another_host_is_refused() {
+    let fabric = Fabric::<Agents>::with_hosts(2);
+    let containers = fabric.attach_everywhere();
+    let conf = fabric.conf.clone().with("runtimeConfig", json!({ "ips": [containers[0].ip] }));
+    let address = containers[0].ip.to_string();
+    fabric.host(2).assert_add_fails(&conf, 7, &[&address, "h1", "request another address"]);
+    assert_eq!(fabric.host(2).reserved_addresses("overlay"), ["10.94.2.2"]);
+}
+
+#[test]
+fn a_host_whose_part_is_full_gets_another_one() {
+    let mut fabric = Fabric::<Agents>::with_hosts(2);
+    let range = json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 29 }]);
+    fabric.conf = fabric.conf.clone().without("ipam").range_set(range);
+    let client = fabric.attach(2, "client");
+    // A part has room for the gateway and five containers.
+    let mut containers: Vec<_> = (0..4).map(|number| fabric.attach(1, &format!("web{number}"))).collect();
+    // The agent sees these only after it has answered all of them.
+    let sandboxes = fabric.host(1).sandboxes(8);
+    let added = fabric.host(1).run_in_parallel("ADD", &fabric.conf, &sandboxes);
+    containers
+        .extend(sandboxes.into_iter().zip(added).map(|(sandbox, added)| Container::new((sandbox, added.result()))));
+    fabric.assert_tables_exact(&[1, 2]);
+    let addresses: BTreeSet<_> = containers.iter().chain([&client]).map(|container| container.ip).collect();
+    assert_eq!(addresses.len(), 13);
+    for container in &containers {
+        client.sandbox.assert_reaches(container.ip);
+        assert_eq!(container.result.gateway(0), fabric.gateway(1));
+        fabric
+            .host(1)
+            .check(&fabric.conf.clone().prev_result(&container.result), &container.sandbox)
+            .succeeds_silently();
+    }
+}
+
+#[test]
+fn containers_stay_connected_if_both_sides_of_a_partition_have_claimed_one_part() {
+    // The address of each host ends with 1, so each wants the same part.
+    let cluster = Cluster::build(Plan::hosts(3));
+    cluster.partition(&[1, 3], &[2]);
+    let agents = Agents::start(&cluster);
+    let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).subnet("10.94.0.0/16").with_nat();
+    let old = [1, 2].map(|number| cluster.host(number).attach(&conf, "old"));
+    assert_eq!(old[0].1.ip(), old[1].1.ip());
+    let address = old[0].1.ip().to_string();
+
+    cluster.heal();
+    for host in cluster.hosts() {
+        agents.wait_for_hosts(host, 2);
+    }
+    let new = [1, 2, 3].map(|number| cluster.host(number).attach(&conf, "new"));
+    for host in cluster.hosts() {
+        agents.wait_for_problem(host, &[&format!("{address} of"), "now belongs to"]);
+        agents.wait_for_problem(host, &["the gateway", "took the same part"]);
+    }
+    let addresses: BTreeSet<_> = new.iter().chain(&old).map(|(_, result)| result.ip()).collect();
+    assert_eq!(addresses.len(), 4, "{addresses:?}");
+    for (sandbox, own) in &new {
+        let others = new.iter().filter(|(_, other)| other.ip() != own.ip());
+        others.for_each(|(_, other)| sandbox.assert_reaches(other.ip()));
+        sandbox.assert_reaches(cluster.outside_address(Family::V4));
+    }
+    for ((sandbox, _), (_, neighbour)) in old.iter().zip(&new) {
+        sandbox.assert_reaches(neighbour.ip());
+        sandbox.assert_reaches(cluster.outside_address(Family::V4));
+    }
+
+    // The advice names the host whose new container is in another part.
+    let later = usize::from(new[0].1.ip().to_string().starts_with("10.94.1."));
+    let host = cluster.host(later + 1);
+    agents.wait_for_problem(cluster.host(3), &[&format!("On {}, stop all containers", host.label())]);
+    for (sandbox, result) in [&old[later], &new[later]] {
+        host.del(&conf.clone().prev_result(result), sandbox).succeeds_silently();
+    }
+    let (_again, result) = host.attach(&conf, "again");
+    assert_ne!(result.gateway(0), old[later].1.gateway(0));
+    cluster.assert_tables_exact(&Overlay::new("overlay", 94).with("bridge", "ov94"), &[1, 2, 3]);
+    cluster.hosts().for_each(|host| agents.wait_for_no_problems(host));
+}
