@@ -6,13 +6,13 @@ use agent_protocol::status::Status;
 use cni::json::Node;
 use cni::{Code, Error};
 use linux::{Linux, named_netns};
-use model::{LockMode, Protocol};
+use model::{LockMode, Protocol, network_group};
 
 use crate::cache::Attachment;
 use crate::commands::request::DEFAULT_IFNAME;
 use crate::configuration::Network;
-use crate::id::SHORT_ID;
 use crate::plugin_chain::{attach, detach, join_errors};
+use crate::podman::copies::has_copy;
 use crate::runtime::{Runtime, lock_network};
 
 /// A port that all hosts of an overlay publish.
@@ -30,14 +30,9 @@ pub(super) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
     let mut ports: BTreeMap<(&str, u16, u8), Vec<String>> = BTreeMap::new();
     for network in &status.networks {
         for one in &network.endpoints {
-            let container = match one.endpoint.names.as_slice() {
-                [] => continue,
-                [id] => id.chars().take(SHORT_ID).collect(),
-                [_, name, ..] => name.clone(),
-            };
             for port in &one.endpoint.ports {
                 let containers = ports.entry((&network.definition.name, port.port, port.protocol)).or_default();
-                let text = format!("{container} ({})", one.host);
+                let text = format!("{} ({})", one.endpoint.short_name(), one.host);
                 // A container with IPv4 and IPv6 has the port twice.
                 if !containers.contains(&text) {
                     containers.push(text);
@@ -61,34 +56,34 @@ pub(crate) fn has_ingress(network: &Network) -> bool {
 
 /// Calls [`join`] for the selected networks that have `ingress`, also after a failure.
 ///
-/// Omits the networks of podman: it does not tell when it removes one, so the links would stay.
-///
 /// # Errors
 /// All errors of [`join`].
 pub(crate) fn join_all(runtime: &Runtime, is_selected: impl Fn(&Network) -> bool) -> Result<(), Error> {
     let mut networks = runtime.networks()?;
-    networks.retain(|network| has_ingress(network) && !network.metadata().created_by_podman && is_selected(network));
+    // Without a copy, the links of a network would stay when podman removes it.
+    let is_removable = |network: &Network| !network.metadata().created_by_podman || has_copy(&network.name);
+    networks.retain(|network| has_ingress(network) && is_removable(network) && is_selected(network));
     let join =
         |network: &Network| join(runtime, network).map_err(|error| error.context(format!("network {}", network.name)));
     let errors: Vec<Error> = networks.iter().filter_map(|network| join(network).err()).collect();
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Creates the links of a network with `ingress` on this host, so that the host publishes the ports before it has a container. Does nothing
-/// if they exist, or if the network was removed since it was read.
+/// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports without a
+/// container. Does nothing if it has one, or if the network was removed since it was read.
 ///
-/// An empty sandbox is connected for a moment. The links stay.
+/// An empty sandbox is connected for a moment. The links and rules stay.
 ///
 /// # Errors
 /// If it cannot be connected. Then nothing is left of it.
 pub(crate) fn join(runtime: &Runtime, network: &Network) -> Result<(), Error> {
-    let _lock = lock_network(&network.name, LockMode::Shared)?;
-    if !network.file.exists() || lifecycle::networks_with_links(&mut Linux::open(None)?)?.contains(&network.name) {
+    let _lock = lock_network(&network.name, LockMode::Exclusive)?;
+    if !network.file.exists() {
         return Ok(());
     }
-    let name = format!("cnm-ingress-{}", std::process::id());
+    let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
     let failed = |error: std::io::Error| Error::new(Code::InvalidNetns, format!("cannot create a sandbox: {error}"));
-    let path = named_netns::create(&name).map_err(failed)?;
+    let path = named_netns::path(&name);
     let attachment = Attachment {
         network: network.name.clone(),
         container_id: name.clone(),
@@ -97,6 +92,15 @@ pub(crate) fn join(runtime: &Runtime, network: &Network) -> Result<(), Error> {
         config: network.bytes.clone(),
         ..Attachment::default()
     };
+    if path.exists() {
+        // An earlier command was killed.
+        detach(runtime, &attachment)?;
+        named_netns::remove(&name).map_err(failed)?;
+    }
+    if lifecycle::connected_endpoints(&mut Linux::open(None)?)?.iter().any(|owner| owner.network == network.name) {
+        return Ok(());
+    }
+    named_netns::create(&name).map_err(failed)?;
     let joined = attach(runtime, network, &attachment, false)
         .and_then(|result| detach(runtime, &Attachment { result: Some(result), ..attachment }));
     joined.and(named_netns::remove(&name).map_err(failed))

@@ -17,10 +17,11 @@ use crate::runtime::own_plugins;
 const DRIVER_FOLDER: &str = "/usr/local/libexec/netavark";
 const UNIT_FOLDER: &str = "/usr/local/lib/systemd/system";
 /// The services of overlay-agent, and of Docker's network driver.
-const UNITS: [(&str, &str); 4] = [
+const UNITS: [(&str, &str); 5] = [
     ("overlay-agent.service", include_str!("../../../overlay-agent/overlay-agent.service")),
     ("cnm-overlay.socket", include_str!("../../systemd/cnm-overlay.socket")),
     ("cnm-overlay@.service", include_str!("../../systemd/cnm-overlay@.service")),
+    ("cnm-ingress.path", include_str!("../../systemd/cnm-ingress.path")),
     ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
 ];
 

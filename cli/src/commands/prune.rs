@@ -7,6 +7,7 @@ use cni::{Code, Error};
 use crate::arguments::PruneArguments;
 use crate::cache::{NetnsState, attached_to};
 use crate::commands::cleaning::{Pruner, Report, open_host};
+use crate::commands::ingress::has_ingress;
 use crate::commands::remove::remove_network;
 use crate::configuration::Network;
 use crate::filter::is_selected;
@@ -28,7 +29,11 @@ pub(crate) fn choose_unused_networks(runtime: &Runtime, arguments: &PruneArgumen
     };
     let mut unused = runtime.networks()?;
     unused.retain(|network| {
-        network.metadata().created_by_cnm && !is_used(network) && is_selected(&arguments.filter, network, false)
+        // With `ingress`, this host serves the containers of others.
+        network.metadata().created_by_cnm
+            && !has_ingress(network)
+            && !is_used(network)
+            && is_selected(&arguments.filter, network, false)
     });
     if unused.is_empty() || arguments.force || arguments.dry_run {
         return Ok(unused);

@@ -6,10 +6,13 @@ use serde_json::{Value, json};
 use crate::arguments::RepairArguments;
 use crate::cache::{Attachment, NetnsState};
 use crate::commands::ingress;
+use crate::commands::remove::remove_unused_network;
+use crate::configuration::Network;
 use crate::container;
 use crate::docker::endpoint_json;
 use crate::output::{Output, Style, escape_control_characters};
 use crate::plugin_chain::{PluginChain, detach, network_of};
+use crate::podman::copies;
 use crate::privileges::quote;
 use crate::runtime::Runtime;
 use crate::sandbox::{lock, short_name};
@@ -66,10 +69,35 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     Ok(Output::new(text(&outcomes, arguments.dry_run, style), json))
 }
 
-/// Makes this host publish the ports of overlays in which it has no container, for example after it was restarted.
+/// Makes this host publish the ports of overlays in which it has no container, for example after it was restarted, or after
+/// podman has created one.
 fn join_ingress_networks(runtime: &Runtime, arguments: &RepairArguments) -> Result<(), Error> {
     let name = arguments.network.as_ref().map(|network| runtime.network_name(network));
-    ingress::join_all(runtime, |network| name.as_ref().is_none_or(|name| network.name == *name))
+    let is_selected = |network: &Network| name.as_ref().is_none_or(|name| network.name == *name);
+    loop {
+        let overlays = copies::overlays(runtime)?;
+        follow_podman(runtime, &overlays)?;
+        ingress::join_all(runtime, is_selected)?;
+        // systemd does not start the command again for a change that is made while it runs.
+        if copies::overlays(runtime)? == overlays {
+            return Ok(());
+        }
+    }
+}
+
+/// Removes what is left of the overlays that podman has removed, and saves copies of the others.
+fn follow_podman(runtime: &Runtime, overlays: &[Network]) -> Result<(), Error> {
+    let outdated = copies::outdated(runtime, overlays);
+    if overlays.is_empty() && outdated.is_empty() {
+        return Ok(());
+    }
+    let _lock = runtime.lock_configurations()?;
+    for copy in outdated {
+        if let Err(error) = remove_unused_network(runtime, &copy) {
+            eprintln!("warning: podman has removed the network {}, but: {error}", copy.name);
+        }
+    }
+    overlays.iter().try_for_each(copies::save)
 }
 
 fn repair_attachment(runtime: &Runtime, attachment: &Attachment, dry_run: bool) -> Result<Outcome, Error> {

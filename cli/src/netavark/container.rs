@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 use super::messages::{Request, status};
 use super::rootless::check_driver;
 use crate::cache::{Attachment, Object, attached_to};
+use crate::commands::ingress::has_ingress;
 use crate::configuration::Network;
 use crate::container::POD_NAME;
 use crate::new_network::Driver;
 use crate::plugin_chain::{attach, detach, parse_result};
+use crate::podman::copies::has_copy;
 use crate::podman::network::configuration;
 use crate::runtime::{Runtime, lock_network};
 use crate::sandbox::{Sandbox, lock};
@@ -49,7 +51,7 @@ pub(super) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         // Ignore errors: they are the same as those that `attach` has added to its error.
         let _ = detach(runtime, &attachment);
         drop(locks);
-        let _ = delete_unused_links(runtime, name);
+        let _ = delete_unused_links(runtime, &attachment);
     }
     connected
 }
@@ -93,12 +95,15 @@ pub(super) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     let lock = lock(netns)?;
     detach(runtime, &find_saved(runtime, &requested)?.unwrap_or_else(|| requested.clone()))?;
     drop(lock);
-    delete_unused_links(runtime, &requested.network)
+    delete_unused_links(runtime, &requested)
 }
 
 /// Deletes the bridge of a network without containers. netavark does not tell its drivers when a network is removed.
-fn delete_unused_links(runtime: &Runtime, network: &str) -> Result<(), Error> {
-    if attached_to(&runtime.attachments()?, network).next().is_some() {
+///
+/// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other hosts.
+fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
+    let stays = has_copy(network) && has_ingress(&Network::from_saved(config, &runtime.configurations)?);
+    if stays || attached_to(&runtime.attachments()?, network).next().is_some() {
         return Ok(());
     }
     // No container must be connected to the bridge between the search for its ports and its deletion.

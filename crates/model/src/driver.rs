@@ -32,8 +32,8 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// When its links are deleted.
     pub lifetime: LinkLifetime,
-    /// The host needs the network without an endpoint, too. So DEL of the last one keeps links and firewall rules, and GC without a valid
-    /// attachment deletes them.
+    /// The host needs the network without an endpoint, too. So DEL of the last one and GC keep links and firewall rules. They are deleted
+    /// after the network's configuration, by `cnm network rm` or `cnm prune`.
     pub stays: bool,
     /// Where the links of its endpoints are. What the endpoints share is deleted with the last of them.
     pub endpoint_links: EndpointLinks,

@@ -104,7 +104,9 @@ pub(crate) fn remove_invalid(
         failures.add(bridge_entries::delete_stale(kernel, bridge));
     }
     failures.add(kernel.firewall().remove_invalid(PluginRules::Driver, name, valid));
-    failures.add(delete_if_unused(kernel, name, network));
+    if !network.stays {
+        failures.add(delete_if_unused(kernel, name, network));
+    }
     failures.into_result()
 }
 

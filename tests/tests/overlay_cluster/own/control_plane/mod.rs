@@ -5,8 +5,11 @@ mod containers;
 mod frr;
 mod host_changes;
 pub(super) mod ingress;
+mod ingress_faults;
 mod ingress_speed;
+mod keys;
 mod names;
+mod parts;
 mod random;
 mod scale;
 

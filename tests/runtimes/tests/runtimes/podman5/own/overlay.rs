@@ -57,6 +57,39 @@ fn the_same_command_on_each_host_creates_one_network() {
     }
 }
 
+/// systemd runs the command after each change of podman's networks.
+#[test]
+fn a_host_without_a_container_publishes_the_ports_until_podman_removes_the_network() {
+    let cluster = Cluster::build(Plan::hosts(2).switched().root(&Root::with_podman()));
+    let _configured = Agents::configure(&cluster);
+    let mut agents: Vec<Running> = Vec::new();
+    let hosts: Vec<Podman<&Host>> = cluster.hosts().map(|host| Podman::with_netavark(&**host)).collect();
+    agents.extend(hosts.iter().map(|podman| start_agent(podman)));
+    let follow = |podman: &Podman<&Host>| podman.try_cnm(&[], "repair --ingress").expect_success();
+    for podman in &hosts {
+        podman.command("network create -d overlay -o ingress --subnet 10.94.0.0/16 shop");
+        follow(podman);
+    }
+    let [first, empty] = hosts.as_slice() else { panic!("two hosts") };
+    let containers = [("one", first.run_container("one", "--network shop -p 8080:80"))];
+    assert_every_host_publishes(&cluster, &containers);
+    drop(empty.run_container("brief", "--network shop"));
+    empty.remove_container("brief");
+    assert_every_host_publishes(&cluster, &containers);
+
+    empty.command("network rm shop");
+    follow(empty);
+    assert!(empty.links().iter().all(|link| !link.name.starts_with("vx")), "{:?}", empty.links());
+    eventually("the host has released its part, and has nothing to report", || {
+        let files =
+            empty.run("find /var/lib/cni/overlay-agent /var/lib/cnm/podman -type f ! -name id ! -name hosts.json");
+        let status = empty.try_cnm(&[], "overlay").text();
+        if files.is_empty() && !status.contains("problem") { Ok(()) } else { Err(files + &status) }
+    });
+    drop(containers);
+    first.remove_container("one");
+}
+
 /// podman reserves a published port on the host, so by default it refuses the second container.
 #[test]
 fn containers_on_one_host_publish_the_same_port() {
