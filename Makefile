@@ -21,7 +21,7 @@ OUT     := $(or $(CARGO_TARGET_DIR),target)
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 .DEFAULT_GOAL := all
-.PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-deb test-reference test-vm mutants \
+.PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker check deb install clean help
 
 all: ## build all programs in bin/
@@ -74,6 +74,12 @@ test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 
 test-podman6: ## run the same tests with podman 6, which is in Debian experimental (root)
 	$(MAKE) test-podman5 CNM_PODMAN_DEBIAN=experimental
+
+# Debian 13 has Docker 26, which creates the network namespace of a container later.
+test-docker28: all ## run the tests of Docker with version 28 or newer, which is in Debian sid (root)
+	@scripts/install-packages test
+	scripts/debian-root sid
+	CNM_DOCKER_DEBIAN=sid CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes docker:: -- --test-threads 12
 
 test-deb: deb ## install the Debian package on Debian 12 and 13, and run the tests with it (root)
 	@scripts/install-packages test

@@ -7,6 +7,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,6 +18,15 @@ use serde_json::{Map, Value};
 
 /// The value of `kind` in the files.
 const KIND: &str = "cniCacheV1";
+
+/// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take (Unix time). No
+/// plugin gets it.
+pub(crate) const STARTING_UNTIL: &str = "dockerStartingUntil";
+
+/// Seconds since 1970.
+pub(crate) fn unix_time() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
 
 /// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
 pub(crate) type Object = Map<String, Value>;
@@ -64,7 +74,7 @@ struct FileContent {
 pub(crate) enum NetnsState {
     Exists,
     Deleted,
-    /// The file does not contain the path.
+    /// The file does not contain the path, or the runtime is about to create the namespace.
     Unknown,
 }
 
@@ -116,6 +126,8 @@ impl Attachment {
             NetnsState::Unknown
         } else if named_netns::is_namespace(Path::new(&self.netns)) {
             NetnsState::Exists
+        } else if self.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64) > Some(unix_time()) {
+            NetnsState::Unknown
         } else {
             NetnsState::Deleted
         }

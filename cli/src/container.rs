@@ -62,7 +62,7 @@ pub(crate) fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<
     let (existing, others): (Vec<&Attachment>, Vec<&Attachment>) =
         attachments.iter().filter(is_wanted).partition(|attachment| attachment.netns_state() == NetnsState::Exists);
     let found = if existing.is_empty() { others } else { existing };
-    let ids: BTreeSet<&str> = found.iter().map(|attachment| attachment.container_id.as_str()).collect();
+    let ids: BTreeSet<&str> = found.iter().map(|one| engine_id(one).unwrap_or(&one.container_id)).collect();
     if ids.len() > 1 {
         let ids: Vec<&str> = ids.into_iter().collect();
         return Err(Error::new(Code::InvalidNetns, format!("several containers have the name {argument}"))

@@ -35,6 +35,7 @@ use commands::{
     connect, create, graph as graph_command, install, network, overlay, prune, remove, repair, sandbox as sandboxes,
     status,
 };
+use docker_engine::Containers;
 use output::{Output, Style, escape_control_characters};
 use privileges::require_root;
 use runtime::Runtime;
@@ -110,7 +111,11 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Connect(arguments) => connect::connect(runtime, &arguments, style),
         NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, &arguments, false, style),
         NetworkCommand::Del(arguments) => connect::disconnect(runtime, &arguments, true, style),
-        NetworkCommand::Check(arguments) => require_root().and_then(|()| connect::check(runtime, &arguments, style)),
+        NetworkCommand::Check(arguments) => {
+            require_root()?;
+            docker_engine::catch_up(runtime, Containers::New);
+            connect::check(runtime, &arguments, style)
+        }
         // It depends on the network whether this needs root.
         NetworkCommand::Status { network } => status::status(runtime, &network, style),
         NetworkCommand::Prune(arguments) => {
@@ -120,7 +125,12 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             prepare_change()?;
             prune::prune(runtime, &arguments, &unused, style)
         }
-        NetworkCommand::Repair(arguments) => repair::repair(runtime, &arguments, style),
+        NetworkCommand::Repair(arguments) => {
+            if !arguments.ingress {
+                docker_engine::catch_up(runtime, if arguments.dry_run { Containers::New } else { Containers::All });
+            }
+            repair::repair(runtime, &arguments, style)
+        }
         NetworkCommand::Update { .. } => {
             Err(Error::config("a network cannot be changed by a command").with_details(format!(
                 "edit its file in {}; containers that are already connected keep their settings",

@@ -52,6 +52,17 @@ impl Root {
         Self::debian(&env::var("CNM_PODMAN_DEBIAN").unwrap_or_else(|_| "13".to_owned()))
     }
 
+    /// The root folder of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker. By default, it is
+    /// Debian 13.
+    ///
+    /// # Panics
+    /// If it was not created.
+    #[must_use]
+    #[track_caller]
+    pub fn with_docker() -> Self {
+        Self::debian(&env::var("CNM_DOCKER_DEBIAN").unwrap_or_else(|_| "13".to_owned()))
+    }
+
     #[track_caller]
     fn debian(release: &str) -> Self {
         let folder = target_folder().join(format!("debian-{release}"));

@@ -16,6 +16,7 @@ use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::status::request_of_1_1_0;
 use crate::configuration::Network;
 use crate::docker::endpoint_json;
+use crate::docker_engine::recent_placeholders;
 use crate::output::Style;
 use crate::plugin_chain::{detach, join_errors};
 use crate::runtime::{ContainerVariables, Runtime, lock_network};
@@ -163,7 +164,12 @@ impl<'a> Pruner<'a> {
         if self.arguments.dry_run {
             return report.or_errors(&errors);
         }
-        let valid = self.valid_attachments(&report.kept);
+        let mut valid = self.valid_attachments(&report.kept);
+        if network.metadata().created_by_docker {
+            valid.extend(
+                recent_placeholders(&network.name).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})),
+            );
+        }
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let kind = &plugin.kind;
@@ -178,8 +184,8 @@ impl<'a> Pruner<'a> {
                 continue;
             };
             // The specification has the first key. libcni also sends the second one since 1.2.3.
-            request["cni.dev/valid-attachments"] = valid.clone();
-            request["cni.dev/attachments"] = valid.clone();
+            request["cni.dev/valid-attachments"] = json!(valid);
+            request["cni.dev/attachments"] = json!(valid);
             match self.runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
                 Ok(_) => report.called.push(kind.clone()),
                 Err(error) => errors.push(error),
@@ -250,7 +256,7 @@ impl<'a> Pruner<'a> {
     ///
     /// An attachment that `--keep` names may belong to a runtime that saves its results elsewhere. If its interface is not named, it
     /// is probably `eth0`.
-    fn valid_attachments(&self, kept: &[Attachment]) -> Value {
+    fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
         let saved = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
         let is_saved = |keep: &&Keep| saved.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
         let others = self.arguments.keep.iter().filter(|keep| !is_saved(keep));

@@ -16,11 +16,11 @@ use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::cleaning::{Pruner, Report};
 use crate::commands::status::is_invalid_configuration;
 use crate::configuration::{Network, Plugin};
-use crate::container;
 use crate::new_network::cluster;
 use crate::output::Output;
 use crate::runtime::{Runtime, lock_network};
 use crate::sandbox::short_name;
+use crate::{container, docker_engine};
 
 /// `cnm network rm NETWORK…`: removes networks and prints their names, like Docker. After a failure it continues with the next network.
 pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Output {
@@ -33,12 +33,16 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Output {
             network => network,
         };
         let remove = |network: Network| {
+            // Docker has removed it while the driver did not answer.
+            if network.metadata().created_by_docker && lock.is_ok() && docker_engine::is_forgotten(&network) {
+                return docker_engine::remove_forgotten(runtime, &network);
+            }
             check_removable(&network)?;
             lock.as_ref().map_err(Clone::clone)?;
-            remove_network(runtime, &network, arguments.force)
+            remove_network(runtime, &network, arguments.force).map(drop)
         };
         match network.and_then(remove) {
-            Ok(_) => removed.push(argument),
+            Ok(()) => removed.push(argument),
             Err(error) => errors.push(error),
         }
     }

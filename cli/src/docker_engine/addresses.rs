@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Plugin, Request};
@@ -16,8 +17,11 @@ use model::{Driver, LockMode};
 use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
+use super::clean_up::{disconnect, is_endpoint};
+use super::endpoint::find_saved;
 use super::network::{command, complete, with_subnet};
-use super::text;
+use super::{DRIVER, START_TIME, api, text};
+use crate::cache::NetnsState;
 use crate::configuration::Network;
 use crate::runtime::{Runtime, lock_network};
 
@@ -60,13 +64,25 @@ pub(super) fn request(runtime: &Runtime, request: &Value) -> Result<Value, Error
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
     let Some(network) = with_subnet(subnet) else {
+        if requested.is_empty() {
+            return Err(Error::config(format!(
+                "the IPAM driver {DRIVER} works only with the network driver of this name"
+            ))
+            .with_details(format!(
+                "remove the network, and use: {}",
+                command(runtime, &[subnet], false, &BTreeMap::new())
+            )));
+        }
         // Docker asks before it creates the network.
         return Err(Error::config(format!("--aux-address {requested} is not supported"))
             .with_details("leave it out, or use an --ip-range without this address"));
     };
     let network = complete(runtime, network)?;
-    let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     let requested = Some(requested).filter(|address| !address.is_empty()).map(parse_address).transpose()?;
+    requested.map_or(Ok(()), |address| disconnect_earlier_holder(runtime, &network, address))?;
+    let _lock = lock_network(&network.name, LockMode::Exclusive)?;
+    // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the second one.
+    requested.map_or(Ok(()), |address| release_placeholder(runtime, &network, address))?;
     let reservation = reservation(runtime, &network, requested)?;
     let overlay: Overlay = plugin::read_driver(&reservation)?;
     let ipam =
@@ -75,6 +91,24 @@ pub(super) fn request(runtime: &Runtime, request: &Value) -> Result<Value, Error
     let address = result.ips.first().map(|ip| ip.address.addr());
     let address = address.ok_or_else(|| Error::internal(format!("host-local has no address of {subnet}")))?;
     Ok(json!({"Address": with_prefix(address, subnet)}))
+}
+
+/// Disconnects the endpoint that has a requested address, if its container has ended while the driver did not answer.
+///
+/// # Errors
+/// If another container of Docker has the address.
+fn disconnect_earlier_holder(runtime: &Runtime, network: &Network, address: IpAddr) -> Result<(), Error> {
+    let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
+    let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
+    // Ask only if necessary: while Docker starts, it does not answer.
+    if holder.netns_state() != NetnsState::Deleted {
+        let Some(described) = api::network(&network.metadata().id, api::TIME_LIMIT)? else { return Ok(()) };
+        if let Some(name) = described.container_name(&holder.container_id) {
+            return Err(Error::config(format!("{address} belongs to the container {name}"))
+                .with_details("stop that container first, or request another address"));
+        }
+    }
+    disconnect(runtime, network, &holder)
 }
 
 /// `ReleaseAddress`: releases an address, which no container has any more.
@@ -105,6 +139,12 @@ pub(super) fn release_placeholder(runtime: &Runtime, network: &Network, address:
     }
 }
 
+/// The ids and interface names of the placeholders for containers that Docker may be starting or stopping.
+pub(crate) fn recent_placeholders(network: &str) -> impl Iterator<Item = (String, &'static str)> {
+    let recent = host_local::recent_containers(network, Duration::from_secs(START_TIME)).into_iter();
+    recent.filter(|id| id.starts_with(PLACEHOLDER)).map(|id| (id, IFNAME))
+}
+
 /// Reserves an address again, until Docker releases it. The caller has the network's lock.
 ///
 /// # Errors
@@ -112,7 +152,9 @@ pub(super) fn release_placeholder(runtime: &Runtime, network: &Network, address:
 pub(super) fn reserve_placeholder(runtime: &Runtime, network: &Network, address: IpAddr) -> Result<(), Error> {
     let mut subnets = network.subnets().into_iter().filter_map(|subnet| subnet.parse::<IpNet>().ok());
     let Some(subnet) = subnets.find(|subnet| subnet.contains(&address)) else { return Ok(()) };
-    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet}]]});
+    // host-local refuses the address of the gateway, which is the first one by default.
+    let gateway = subnet.hosts().rfind(|other| *other != address);
+    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
     let request = reservation(runtime, network, Some(address))?;
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }

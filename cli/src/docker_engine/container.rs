@@ -1,12 +1,16 @@
 //! What Docker tells of a container only after it has started: its id, names and published ports.
 
+use std::time::Duration;
+
 use cni::Error;
 use model::LockMode;
 use serde_json::{Value, json};
 
-use super::endpoint::find_saved;
-use super::{DOCKERS_PORTS, api, id, text};
-use crate::cache::Attachment;
+use super::api::{self, Described};
+use super::clean_up::{disconnect_forgotten, is_endpoint};
+use super::{DOCKERS_PORTS, endpoint, id, text};
+use crate::cache::{Attachment, STARTING_UNTIL, attached_to};
+use crate::configuration::Network;
 use crate::container::{ENGINE_ID, POD_NAME};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::runtime::{Runtime, lock_network};
@@ -17,19 +21,76 @@ use crate::sandbox::lock;
 ///
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
-pub(super) fn describe(runtime: &Runtime, request: &Value) -> Result<(), Error> {
-    let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
-    let Some(container) = api::container(network, endpoint)? else { return Ok(()) };
-    let Some(found) = find_saved(runtime, endpoint)? else { return Ok(()) };
+pub(super) fn describe_joined(runtime: &Runtime, request: &Value) -> Result<(), Error> {
+    let endpoint_id = id(request, "EndpointID")?;
+    let is_selected = |attachment: &Attachment| attachment.container_id == endpoint_id;
+    follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIME_LIMIT)
+}
+
+/// Which containers [`catch_up`] describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Containers {
+    /// Those that have just started.
+    New,
+    /// All: Docker does not tell the driver when it renames one.
+    All,
+}
+
+/// Describes the containers of Docker's networks, for commands that compare them with their description. Errors are only printed: Docker
+/// may be stopped while its containers run.
+pub(crate) fn catch_up(runtime: &Runtime, containers: Containers) {
+    let is_selected = |one: &Attachment| containers == Containers::All || one.capabilities.contains_key(STARTING_UNTIL);
+    for network in runtime.networks().unwrap_or_default().iter().filter(|one| one.metadata().created_by_docker) {
+        if let Err(error) = follow_docker(runtime, network, is_selected, api::TIME_LIMIT) {
+            eprintln!("warning: network {}: {error}", network.name);
+        }
+    }
+}
+
+/// Describes the selected containers of a network, and disconnects those that Docker has forgotten.
+fn follow_docker(
+    runtime: &Runtime,
+    network: &Network,
+    is_selected: impl Fn(&Attachment) -> bool,
+    limit: Duration,
+) -> Result<(), Error> {
+    let attachments = runtime.attachments()?;
+    let selected = attached_to(&attachments, &network.name).filter(|one| is_selected(one) && is_endpoint(network, one));
+    let selected: Vec<&Attachment> = selected.collect();
+    if selected.is_empty() {
+        return Ok(());
+    }
+    let Some(described) = api::network(&network.metadata().id, limit)? else { return Ok(()) };
+    // First, because a forgotten one may have the same ports.
+    let disconnected = disconnect_forgotten(runtime, network, &attachments, &described);
+    selected.into_iter().try_for_each(|attachment| describe(runtime, attachment, &described, limit)).and(disconnected)
+}
+
+fn describe(runtime: &Runtime, found: &Attachment, network: &Described, limit: Duration) -> Result<(), Error> {
+    let Some(name) = network.container_name(&found.container_id) else { return Ok(()) };
+    let Some(container) = api::container(name, limit)? else { return Ok(()) };
+    let is_running = |container: Option<Value>| container.is_some_and(|one| one["State"]["Running"] == true);
+    match apply_description(runtime, found, &container) {
+        // The interface of a container that ends at once may be gone already.
+        Err(_) if !is_running(api::container(name, limit)?) => Ok(()),
+        applied => applied,
+    }
+}
+
+/// Gives the plugins what is new in Docker's description of a container.
+fn apply_description(runtime: &Runtime, found: &Attachment, container: &Value) -> Result<(), Error> {
     // `DeleteEndpoint` waits for it, also if the container's network namespace is deleted already.
-    let _network_lock = lock_network(&found.network, LockMode::Shared)?;
-    let _sandbox_lock = lock(&found.netns)?;
+    let _locks = (lock_network(&found.network, LockMode::Shared)?, lock(&found.netns)?);
     // It may have been disconnected meanwhile.
-    let Some(mut attachment) = runtime.cache.read_again(&found) else { return Ok(()) };
-    add_description(&mut attachment, &container);
-    runtime.cache.write(&attachment)?;
-    let network = network_of(runtime, &attachment)?;
-    PluginChain::new(runtime, &network, &attachment)?.repair().map(drop)
+    let Some(before) = runtime.cache.read_again(found) else { return Ok(()) };
+    let mut attachment = before.clone();
+    add_description(&mut attachment, container);
+    if attachment == before {
+        return Ok(());
+    }
+    let repaired = PluginChain::new(runtime, &network_of(runtime, &attachment)?, &attachment)?.repair();
+    // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.
+    runtime.cache.write(&attachment).and(repaired.map(drop))
 }
 
 /// Adds the id, names and ports to the settings for the plugins. `container` is the answer of Docker's API.
@@ -44,6 +105,7 @@ pub(super) fn add_description(attachment: &mut Attachment, container: &Value) {
     // Docker before version 25 has only the second one.
     let lists = ["DNSNames", "Aliases"].into_iter().filter_map(|key| network?[key].as_array());
     let names: Vec<&Value> = lists.flatten().collect();
+    attachment.capabilities.remove(STARTING_UNTIL);
     let mut add = |key: &str, value: Value| drop(attachment.capabilities.insert(key.into(), value));
     add("aliases", json!({&attachment.network: names}));
     let (shared, others): (Vec<_>, Vec<_>) =

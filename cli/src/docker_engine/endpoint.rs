@@ -1,7 +1,7 @@
 //! The calls for a container: `CreateEndpoint`, `Join` and `DeleteEndpoint`.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni::{Code, Error};
 use ipnet::IpNet;
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::addresses::{release_placeholder, reserve_placeholder};
 use super::saved::{self, DockerNetwork};
-use super::{id, later_sandbox, text};
-use crate::cache::{Attachment, Object};
+use super::{GATEWAY_ONLY, START_TIME, id, later_sandbox, text};
+use crate::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
 use crate::configuration::Network;
 use crate::plugin_chain::{attach, detach};
 use crate::runtime::{Runtime, lock_network};
@@ -48,7 +48,7 @@ pub(super) fn create(request: &Value) -> Result<Value, Error> {
         mac: chosen.clone().unwrap_or_else(|| requested.to_owned()),
         ifname: request["Options"][IFNAME_OPTION].as_str().map(str::to_owned),
     };
-    saved::write(&saved::endpoint_path(id(request, "EndpointID")?), &json!(endpoint))?;
+    saved::write(&file(request)?, &json!(endpoint))?;
     // Docker refuses an answer with what it has chosen itself.
     Ok(chosen.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
 }
@@ -60,17 +60,15 @@ pub(super) fn create(request: &Value) -> Result<Value, Error> {
 pub(super) fn join(runtime: &Runtime, request: &Value) -> Result<Value, Error> {
     let (network, endpoint_id, netns) =
         (network(runtime, request)?, id(request, "EndpointID")?, text(request, "SandboxKey"));
-    let endpoint: Endpoint = saved::read(&saved::endpoint_path(endpoint_id))?
+    let endpoint: Endpoint = saved::read(&file(request)?)?
         .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {endpoint_id}")))?;
     // Between the release of the placeholder and ADD, no other container may get the address.
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(netns)?);
-    if let Some(earlier) = find_saved(runtime, endpoint_id)? {
-        // Docker repeats a call if the process that answered it was killed.
-        detach(runtime, &earlier)?;
-    }
     let mut capabilities = Object::new();
     capabilities.insert("ips".into(), json!(endpoint.addresses));
     capabilities.insert("mac".into(), json!(endpoint.mac));
+    capabilities.insert(GATEWAY_ONLY.into(), json!(true));
+    capabilities.insert(STARTING_UNTIL.into(), json!(unix_time() + START_TIME));
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let free_name = || if has_sandbox { free_ifname(netns) } else { later_sandbox::free_ifname(runtime, netns) };
     let attachment = Attachment {
@@ -87,13 +85,10 @@ pub(super) fn join(runtime: &Runtime, request: &Value) -> Result<Value, Error> {
     addresses.iter().try_for_each(|address| release_placeholder(runtime, &network, *address))?;
     // If the host crashes before the result is saved, the attachment is found by this file.
     runtime.cache.write(&attachment)?;
-    // Docker's DNS server does not run in the container yet. `container::describe` adds the names.
-    let mut without_names = network.clone();
-    without_names.plugins.retain(|plugin| plugin.kind != "dnsname");
     let connected = if has_sandbox {
-        attach(runtime, &without_names, &attachment, false).map(|_| json!({}))
+        attach(runtime, &network, &attachment, false).map(|_| json!({}))
     } else {
-        later_sandbox::connect(runtime, &without_names, &attachment)
+        later_sandbox::connect(runtime, &network, &attachment)
     };
     if connected.is_err() {
         // Ignore errors: they are the same as those that `attach` has added to its error.
@@ -118,7 +113,13 @@ pub(super) fn delete(runtime: &Runtime, request: &Value) -> Result<Value, Error>
         let addresses = attachment.addresses().into_iter().filter_map(|address| address.parse::<IpNet>().ok());
         reserve_again(runtime, &network, &addresses.map(|address| address.addr()).collect::<Vec<_>>());
     }
-    saved::delete(&saved::endpoint_path(endpoint_id)).map(|()| json!({}))
+    later_sandbox::remove_temporary(endpoint_id)?;
+    saved::delete(&file(request)?).map(|()| json!({}))
+}
+
+/// The file of a request's endpoint.
+fn file(request: &Value) -> Result<PathBuf, Error> {
+    Ok(saved::endpoint_path(id(request, "NetworkID")?, id(request, "EndpointID")?))
 }
 
 /// Reserves the addresses of a disconnected container until Docker releases them. Otherwise Docker would release them when another
@@ -132,7 +133,7 @@ fn reserve_again(runtime: &Runtime, network: &Network, addresses: &[IpAddr]) {
 }
 
 /// The network of a request, whose name is known since the container got its address.
-fn network(runtime: &Runtime, request: &Value) -> Result<Network, Error> {
+pub(super) fn network(runtime: &Runtime, request: &Value) -> Result<Network, Error> {
     let id = id(request, "NetworkID")?;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
     let missing = || Error::new(Code::InvalidConfig, format!("{} has no network {id}", super::DRIVER));

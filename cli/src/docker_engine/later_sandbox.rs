@@ -38,12 +38,11 @@ pub(super) fn connect(runtime: &Runtime, network: &Network, attachment: &Attachm
         Error::config(format!("the interface cannot have the name {ifname}"))
             .with_details("with this version of Docker, the name must end with 0")
     })?;
-    let short = container_id.get(..10).unwrap_or(container_id);
-    let name = format!("cnm-{short}");
+    let name = temporary_name(container_id);
     let failed = |error: io::Error| Error::new(Code::InvalidNetns, format!("cannot create {name}: {error}"));
     let temporary = named_netns::create(&name).map_err(failed)?;
     let connected = attach_and_take(runtime, network, attachment, &temporary, &name);
-    let removed = named_netns::remove(&name).map_err(failed);
+    let removed = remove_temporary(container_id);
     let mut result = connected?;
     removed?;
     for interface in result.get_mut("interfaces").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -53,6 +52,30 @@ pub(super) fn connect(runtime: &Runtime, network: &Network, attachment: &Attachm
     }
     runtime.cache.write(&Attachment { result: Some(result), ..attachment.clone() })?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
+}
+
+/// The name of an endpoint's temporary namespace, and of its interface while it is on the host.
+fn temporary_name(endpoint: &str) -> String {
+    format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
+}
+
+/// Whether an attachment is still in its temporary namespace. If `Join` does not run, it was killed.
+pub(super) fn is_unfinished(attachment: &Attachment) -> bool {
+    Path::new(&attachment.netns) == named_netns::path(&temporary_name(&attachment.container_id))
+}
+
+/// Removes the temporary namespace of an endpoint, if it exists.
+///
+/// # Errors
+/// If it cannot be removed.
+pub(super) fn remove_temporary(endpoint: &str) -> Result<(), Error> {
+    let name = temporary_name(endpoint);
+    match named_netns::remove(&name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Error::new(Code::InvalidNetns, format!("cannot remove the network namespace {name}: {error}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Connects the namespace at `path`, and moves its interface to the host, where it gets a new name.

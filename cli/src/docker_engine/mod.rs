@@ -27,7 +27,11 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::ExitCode;
 
+pub(crate) use addresses::recent_placeholders;
+pub(crate) use clean_up::is_forgotten;
 use cni::{Code, Error};
+pub(crate) use container::{Containers, catch_up};
+pub(crate) use network::remove_forgotten;
 use serde_json::{Value, json};
 
 use crate::commands::ingress;
@@ -38,6 +42,12 @@ pub(crate) const DRIVER: &str = "cnm-overlay";
 
 /// The key in the capabilities of an attachment with the ports that only Docker publishes. No plugin gets them, but `cnm graph` shows them.
 pub(crate) const DOCKERS_PORTS: &str = "dockerPortMappings";
+
+/// How long Docker may need from one step of a container's start to the next one, in seconds.
+const START_TIME: u64 = 60;
+
+/// The capability of `dnsname` for containers in which Docker's own DNS server answers.
+const GATEWAY_ONLY: &str = "gatewayOnly";
 
 /// Whether a program with this name is the driver.
 pub(crate) fn is_driver(program: &OsStr) -> bool {
@@ -80,10 +90,10 @@ fn serve() -> Result<(), Error> {
 /// Does what Docker must not wait for. Its API describes a container or a network only after the call was answered.
 fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
-        // The clean-up has deleted the links of networks without containers.
+        // After a boot, networks without containers have no links.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata().created_by_docker),
         "NetworkDriver.CreateNetwork" => network::join_ingress(runtime, request),
-        "NetworkDriver.Join" => container::describe(runtime, request),
+        "NetworkDriver.Join" => container::describe_joined(runtime, request),
         _ => Ok(()),
     }
 }
@@ -99,14 +109,19 @@ fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error
         "NetworkDriver.GetCapabilities" => Ok(json!({"Scope": "local", "GwAllocChecker": true})),
         // Docker reserves no address for a gateway. Each host has its own.
         "NetworkDriver.GwAllocCheck" => Ok(json!({"SkipIPv4": true, "SkipIPv6": true})),
+        "IpamDriver.GetCapabilities" => Ok(json!({})),
+        "IpamDriver.GetDefaultAddressSpaces" => {
+            Ok(json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}))
+        }
+        // Docker repeats a call without its arguments if the process that had to answer it was killed.
+        _ if request.is_null() => {
+            Err(Error::new(Code::TryAgain, format!("{DRIVER} was interrupted")).with_details("try again"))
+        }
         "NetworkDriver.CreateNetwork" => network::create(runtime, request),
         "NetworkDriver.DeleteNetwork" => network::delete(runtime, request),
         "NetworkDriver.CreateEndpoint" => endpoint::create(request),
         "NetworkDriver.DeleteEndpoint" => endpoint::delete(runtime, request),
         "NetworkDriver.Join" => endpoint::join(runtime, request),
-        "IpamDriver.GetDefaultAddressSpaces" => {
-            Ok(json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}))
-        }
         "IpamDriver.RequestPool" => addresses::request_pool(runtime, request),
         "IpamDriver.RequestAddress" => addresses::request(runtime, request),
         "IpamDriver.ReleaseAddress" => addresses::release(runtime, request),

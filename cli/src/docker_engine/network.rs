@@ -10,13 +10,16 @@ use cni::{Code, Error};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
+use super::clean_up::disconnect;
 use super::saved::{self, DockerNetwork};
 use super::{DRIVER, api, id, text};
+use crate::cache::attached_to;
 use crate::commands::ingress;
 use crate::commands::remove::remove_unused_network;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::Network;
 use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
+use crate::new_network::options::INTERFACE_PREFIX;
 use crate::new_network::{Driver, cluster};
 use crate::privileges::quote;
 use crate::runtime::Runtime;
@@ -24,6 +27,27 @@ use crate::subnets::{self, find_overlap};
 
 /// The pools from which Docker's own IPAM driver takes subnets that the user has not chosen.
 const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
+/// The options that [`check_options`] refuses, and what to do instead.
+const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
+    (
+        &["com.docker.network.bridge.host_binding_ipv4"],
+        "name the address of each port: docker run -p 127.0.0.1:8080:80",
+    ),
+    (
+        &[
+            "com.docker.network.host_ipv4",
+            "com.docker.network.host_ipv6",
+            "outbound_addr4",
+            "outbound_addr6",
+            "com.docker.network.bridge.trusted_host_interfaces",
+        ],
+        "containers reach other machines through the network docker_gwbridge: create that with the option",
+    ),
+    (
+        &[INTERFACE_PREFIX],
+        "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
+    ),
+];
 /// After this time, Docker has saved a new network.
 const CREATION_TIME: Duration = Duration::from_secs(60);
 /// The pause between two questions whether Docker has saved a new network.
@@ -46,11 +70,16 @@ pub(super) fn create(runtime: &Runtime, request: &Value) -> Result<Value, Error>
         return Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
             .with_details(format!("use: {}", command(runtime, &chosen, internal, &options))));
     }
+    check_options(&options)?;
+    if let Some([one, other]) = pools.windows(2).find(|two| two[0].addr().is_ipv4() == two[1].addr().is_ipv4()) {
+        return Err(Error::config(format!(
+            "subnets {one} and {other}: an overlay has one subnet of IPv4 and one of IPv6"
+        ))
+        .with_details("use one larger subnet"));
+    }
     // Another network must not get the same subnet.
     let _lock = runtime.lock_configurations()?;
     let id = id(request, "NetworkID")?;
-    // Docker repeats a call if the process that answered it was killed.
-    saved::delete(&saved::path(id))?;
     forget_deleted_networks(runtime);
     let networks = runtime.networks()?;
     let new = DockerNetwork {
@@ -66,7 +95,11 @@ pub(super) fn create(runtime: &Runtime, request: &Value) -> Result<Value, Error>
     let network = new.to_cni(&runtime.configurations)?;
     let families = [true, false].map(|v4| Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == v4)));
     let subnets = new.to_new_network().subnets;
-    complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks)?;
+    // With Docker, a subnet is required.
+    complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks).map_err(|error| Error {
+        details: error.details.replace(", or leave it out to get a free one", ""),
+        ..error
+    })?;
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     match check_plugins(runtime, &network) {
         Err(error) if is_invalid_configuration(&error) => return Err(error),
@@ -74,6 +107,16 @@ pub(super) fn create(runtime: &Runtime, request: &Value) -> Result<Value, Error>
         _ => {}
     }
     new.write().map(|()| json!({}))
+}
+
+/// Refuses the options for what Docker does itself, by its own interface in the container.
+fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    for (names, instead) in OPTIONS_OF_DOCKER {
+        if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
+            return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
+        }
+    }
+    Ok(())
 }
 
 /// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when `CreateNetwork` is answered.
@@ -86,17 +129,21 @@ pub(super) fn join_ingress(runtime: &Runtime, request: &Value) -> Result<(), Err
         return Ok(());
     }
     let start = Instant::now();
-    while network.file().exists() && start.elapsed() < CREATION_TIME && api::network(&network.id)?.is_none() {
+    while network.file().exists()
+        && start.elapsed() < CREATION_TIME
+        && api::network(&network.id, api::TIME_LIMIT)?.is_none()
+    {
         #[expect(clippy::disallowed_methods, reason = "Docker does not call the driver again, and no container waits")]
         thread::sleep(CREATION_INTERVAL);
     }
     ingress::join(runtime, &complete(runtime, network)?)
 }
 
-/// `DeleteNetwork`: removes a network, which has no containers of Docker any more.
+/// `DeleteNetwork`: removes a network, which has no containers of Docker any more. Other sandboxes are disconnected, because Docker
+/// forgets the network also after an error.
 ///
 /// # Errors
-/// If a sandbox is connected that does not belong to Docker, or something cannot be removed.
+/// If something cannot be removed.
 pub(super) fn delete(runtime: &Runtime, request: &Value) -> Result<Value, Error> {
     let file = saved::path(id(request, "NetworkID")?);
     let _lock = runtime.lock_configurations()?;
@@ -108,9 +155,20 @@ pub(super) fn delete(runtime: &Runtime, request: &Value) -> Result<Value, Error>
 
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
     if network.name.is_some() {
-        remove_unused_network(runtime, &network.to_cni(&runtime.configurations)?)?;
+        remove_forgotten(runtime, &network.to_cni(&runtime.configurations)?)?;
     }
     saved::delete(&network.file())
+}
+
+/// Removes a network that Docker does not have any more, with all that is left of its endpoints.
+///
+/// # Errors
+/// If something cannot be removed.
+pub(crate) fn remove_forgotten(runtime: &Runtime, network: &Network) -> Result<(), Error> {
+    let attachments = runtime.attachments()?;
+    attached_to(&attachments, &network.name).try_for_each(|attachment| disconnect(runtime, network, attachment))?;
+    saved::delete_endpoints(&network.metadata().id, |_| true)?;
+    remove_unused_network(runtime, network)
 }
 
 /// Removes the networks that Docker has lost, for example with its folder.
@@ -121,8 +179,8 @@ fn forget_deleted_networks(runtime: &Runtime) {
     };
     for (file, network) in saved::read_all() {
         if let Ok(network) = network
-            && !is_new(&file)
-            && matches!(api::network(&network.id), Ok(None))
+            && (network.name.is_some() || !is_new(&file))
+            && matches!(api::network(&network.id, api::TIME_LIMIT), Ok(None))
             && let Err(error) = remove(runtime, &network)
         {
             eprintln!("{}: {error}", file.display());
@@ -145,7 +203,7 @@ pub(super) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     if network.name.is_some() {
         return network.to_cni(&runtime.configurations);
     }
-    let described = api::network(&network.id)?;
+    let described = api::network(&network.id, api::TIME_LIMIT)?.map(|described| described.0);
     let _lock = runtime.lock_configurations()?;
     if let Some(saved) = saved::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
         // Another container was started at the same time.
@@ -155,7 +213,12 @@ pub(super) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     let described = described.filter(|_| network.file().exists());
     let described =
         described.ok_or_else(|| Error::new(Code::Internal, format!("Docker has no network {}", network.id)))?;
-    network.name = Some(text(&described, "Name").to_owned());
+    let name = text(&described, "Name");
+    cni::validate_network_name(name).map_err(|_| {
+        Error::config(format!("an overlay cannot have the name {name:?}"))
+            .with_details("create it again with letters a to z, digits, and after the first character also _ . -")
+    })?;
+    network.name = Some(name.to_owned());
     let configs = described["IPAM"]["Config"].as_array().into_iter().flatten();
     network.ranges = configs.filter_map(|config| text(config, "IPRange").parse().ok()).collect();
     network.labels = serde_json::from_value(described["Labels"].clone()).unwrap_or_default();

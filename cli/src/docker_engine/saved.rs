@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
+use super::GATEWAY_ONLY;
 use crate::configuration::{DOCKER_ID, Directory, Network};
 use crate::id::short_id;
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
@@ -79,6 +80,9 @@ impl DockerNetwork {
             plugins.retain(|plugin| plugin["type"] != "portmap" || plugin["ingress"] == true);
             // `portmap` is last, so that a container whose port is refused has its names.
             plugins.sort_by_key(|plugin| plugin["type"] == "portmap");
+            for plugin in plugins.iter_mut().filter(|plugin| plugin["type"] == "dnsname") {
+                plugin["capabilities"][GATEWAY_ONLY] = json!(true);
+            }
         }
         conflist["args"]["podman_options"] = json!(self.options);
         conflist[DOCKER_ID] = json!(self.id);
@@ -101,9 +105,24 @@ pub(super) fn path(id: &str) -> PathBuf {
     Path::new(FOLDER).join(format!("{id}.json"))
 }
 
-/// The file of an endpoint.
-pub(super) fn endpoint_path(id: &str) -> PathBuf {
-    Path::new(FOLDER).join("endpoints").join(id)
+/// The file of an endpoint in the network with this id.
+pub(super) fn endpoint_path(network: &str, endpoint: &str) -> PathBuf {
+    Path::new(FOLDER).join(network).join(endpoint)
+}
+
+/// Deletes the files of a network's endpoints whose ids are selected.
+///
+/// # Errors
+/// If one cannot be deleted.
+pub(super) fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
+    let folder = Path::new(FOLDER).join(network);
+    let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| is_selected(&entry.file_name().to_string_lossy()))
+        .try_for_each(|entry| delete(&entry.path()))?;
+    // Fails if it has other endpoints.
+    let _ = fs::remove_dir(folder);
+    Ok(())
 }
 
 /// Reads a file. `None` if it does not exist.

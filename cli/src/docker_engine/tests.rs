@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::saved::DockerNetwork;
 use super::{container, http};
 use crate::cache::Attachment;
+use crate::runtime::Runtime;
 
 #[test]
 fn a_call_of_docker_is_read() {
@@ -17,6 +18,12 @@ fn a_call_of_docker_is_read() {
     assert_eq!(read("POST /Plugin.Activate HTTP/1.1\r\n").unwrap_err().kind(), ErrorKind::UnexpectedEof);
     assert!(read("POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\n{\"a").is_err());
     assert!(read("POST / HTTP/1.1\r\nContent-Length: -3\r\n\r\n").is_err());
+}
+
+#[test]
+fn a_call_that_docker_repeats_without_arguments_is_refused() {
+    let error = super::answer(&Runtime::from_environment(), "NetworkDriver.Join", &Value::Null).unwrap_err();
+    assert_eq!(error.to_string(), "cnm-overlay was interrupted; try again");
 }
 
 #[test]

@@ -247,6 +247,7 @@ mod tests {
             servers: vec!["10.1.0.1".parse().unwrap()],
             forward: None,
             internal,
+            gateway_only: false,
         };
         let mut file = NetworkFile::default();
         file.set(&entry);

@@ -44,7 +44,7 @@ impl DnsServer for HostDns {
         folder.write(name, &Network { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
         let tag = entry.owner.tag().to_string();
-        if let Some(path) = &self.sandbox {
+        if let Some(path) = self.sandbox.as_ref().filter(|_| !entry.gateway_only) {
             let sandbox = SandboxFile::new(path, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
             folder.write_sandbox(&tag, &sandbox)?;

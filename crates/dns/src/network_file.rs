@@ -215,6 +215,7 @@ mod tests {
             servers: vec!["10.1.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
             forward: None,
             internal: false,
+            gateway_only: false,
         }
     }
 

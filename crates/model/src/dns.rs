@@ -26,6 +26,8 @@ pub struct DnsEntry {
     /// The network has no route to the outside, so the server must not forward questions of its containers. A container
     /// could send data to the outside with them.
     pub internal: bool,
+    /// The container runtime answers in the sandbox itself, and asks only `servers`.
+    pub gateway_only: bool,
 }
 
 /// Whether a text is a domain name of letters, digits, `-` and `_`, without a dot at the end.

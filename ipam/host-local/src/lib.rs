@@ -24,6 +24,7 @@ mod store;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, io};
 
 use cni::{AddResult, Attachment, Code, Dns, Error, Plugin, Request};
@@ -62,6 +63,20 @@ pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, 
         Reservation::Container { id, .. } => Some(id.to_owned()),
         Reservation::Incomplete | Reservation::Other => None,
     })
+}
+
+/// The ids of the containers that have got an address of a network within the last `time`.
+#[must_use]
+pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
+    let Some(paths) = Paths::new(Path::new(DATA_DIR), network) else { return Vec::new() };
+    let is_recent = |entry: &fs::DirEntry| {
+        entry
+            .metadata()
+            .and_then(|file| file.modified())
+            .is_ok_and(|written| written.elapsed().is_ok_and(|age| age < time))
+    };
+    let recent = fs::read_dir(&paths.folder).into_iter().flatten().flatten().filter(is_recent);
+    recent.filter_map(|entry| find_container(network, entry.file_name().to_str()?.parse().ok()?).ok()?).collect()
 }
 
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};

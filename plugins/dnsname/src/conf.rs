@@ -15,6 +15,8 @@ pub struct DnsName {
     pub(crate) names: Vec<String>,
     /// `domainName`.
     pub(crate) domain: Option<String>,
+    /// `runtimeConfig.gatewayOnly`.
+    pub(crate) gateway_only: bool,
 }
 
 pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
@@ -45,7 +47,8 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
             unique.push(name);
         }
     });
-    Ok(DnsName { names: unique, domain })
+    let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
+    Ok(DnsName { names: unique, domain, gateway_only })
 }
 
 /// The name in lower case. `None` if it cannot be a host name.

@@ -25,7 +25,8 @@ cnm-resolver, which is installed with the plugins, answers their questions at 12
 Keys:
   domainName  optional domain of the containers' names, e.g. dns.podman: web is also web.dns.podman
 A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
-aliases in runtimeConfig (capability aliases).";
+aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly
+there: then cnm-resolver answers only at the address of the host.";
     const KEYS: &'static [&'static str] = &["domainName"];
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
@@ -49,6 +50,7 @@ aliases in runtimeConfig (capability aliases).";
             forward: is_known.then(|| others.collect()),
             servers,
             internal: result.routes.iter().all(|route| route.dst.prefix_len() != 0),
+            gateway_only: self.gateway_only,
         };
         let dns = &mut result.dns;
         if let Some(domain) = &self.domain {

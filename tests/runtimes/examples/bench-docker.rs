@@ -35,7 +35,7 @@ struct Times {
 }
 
 fn main() {
-    let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::debian_13()));
+    let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_docker()));
     let _configured = Agents::configure(&cluster);
     // They end with the PID namespaces of `hosts`, so they must be dropped later.
     let mut agents: Vec<Running> = Vec::new();

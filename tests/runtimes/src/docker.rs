@@ -22,7 +22,7 @@ pub struct Docker<H: Deref<Target = Host> = Box<Host>> {
 }
 
 impl<H: Deref<Target = Host>> Docker<H> {
-    /// Starts the driver and Docker on a host whose root folder is [`Root::debian_13`](cnm_tests::Root::debian_13).
+    /// Starts the driver and Docker on a host whose root folder is [`Root::with_docker`](cnm_tests::Root::with_docker).
     ///
     /// # Panics
     /// If a program is missing or does not start.
@@ -79,6 +79,20 @@ impl<H: Deref<Target = Host>> Docker<H> {
     #[track_caller]
     pub fn stop_driver(&self) {
         self.shell(&format!("kill $(cat /run/driver.pid); rm {SOCKET}"));
+    }
+
+    /// Lets Docker's calls succeed without reaching the driver, as long as `work` runs. To a driver, that is the same as being away for
+    /// longer than Docker repeats them, which is 15 seconds for each.
+    ///
+    /// # Panics
+    /// If the program cannot be replaced.
+    #[track_caller]
+    pub fn lose_calls(&self, work: impl FnOnce()) {
+        let answer = r"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}";
+        self.write_file("/run/lose-calls", format!("#!/bin/sh\nprintf '{answer}'\ncat >/dev/null\n"));
+        self.shell(&format!("chmod +x /run/lose-calls; mv {PROGRAM} {PROGRAM}.real; ln -s /run/lose-calls {PROGRAM}"));
+        work();
+        self.shell(&format!("mv {PROGRAM}.real {PROGRAM}"));
     }
 
     /// Starts Docker, and waits until it answers.

@@ -50,7 +50,6 @@ exec /lib/systemd/systemd --unit=sysinit.target
 pub struct Systemd {
     /// It is dropped first, which ends systemd.
     machine: Machine,
-    #[expect(dead_code, reason = "it is killed when it is dropped")]
     process: Running,
 }
 
@@ -71,6 +70,19 @@ impl Systemd {
             if state.status.success() { Ok(()) } else { Err(state.text() + &state.error_text()) }
         });
         systemd
+    }
+
+    /// Stops all units, as before the power is switched off, and returns the machine with its files.
+    ///
+    /// # Panics
+    /// If systemd does not end.
+    #[must_use]
+    #[track_caller]
+    pub fn shut_down(self) -> Machine {
+        // It may be killed before it has ended.
+        let _ = self.try_run("systemctl exit");
+        let _ = self.process.finish();
+        self.machine
     }
 
     /// Runs a command line in the namespaces of systemd, which may fail. The line is split at white space.

@@ -90,7 +90,7 @@ fn an_upgrade_repairs_the_rules_of_running_containers() {
 fn unit_manual_and_completion_are_valid() {
     for host in hosts_with_package() {
         let verified =
-            host.try_run("systemd-analyze verify overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service");
+            host.try_run("systemd-analyze verify overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
         assert_eq!(verified.expect_success(), "");
         // systemd 252 does not have this key, and the limit for which it is.
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");
@@ -157,7 +157,7 @@ fn a_failed_installation_keeps_debians_plugins() {
 
 #[test]
 fn systemd_runs_overlay_agent() {
-    for host in hosts_with_package() {
+    for (host, has_podman) in hosts_with_package().zip([false, true]) {
         let example = host.read_file("/usr/share/doc/cnm/conf-examples/overlay-agent.toml").expect("an example");
         let key = host.run("overlay-agent --new-key");
         host.write_file("/etc/overlay-agent.toml", example.replace("key = \"\"", &format!("key = \"{}\"", key.trim())));
@@ -186,6 +186,19 @@ fn systemd_runs_overlay_agent() {
             text if text.contains("10.95.") && systemd.try_run("ip link show vx95").status.success() => Ok(()),
             text => Err(text),
         });
+        if has_podman {
+            let wait_for_link = |exists: bool| {
+                eventually("the host follows podman", || match systemd.try_run("ip link show vx96").status.success() {
+                    found if found == exists => Ok(()),
+                    _ => Err(systemd.try_run("systemctl status cnm-ingress.path cnm-ingress.service").text()),
+                });
+            };
+            let podman = "podman --storage-driver vfs network";
+            systemd.run(&format!("{podman} create -d overlay -o ingress -o vni=96 --subnet 10.96.0.0/16 pods"));
+            wait_for_link(true);
+            systemd.run(&format!("{podman} rm pods"));
+            wait_for_link(false);
+        }
         systemd.run("cnm disconnect shop web");
         systemd.run("apt-get purge --yes cnm");
         assert!(!systemd.try_run("systemctl is-active overlay-agent").status.success(), "it runs after its removal");
@@ -228,7 +241,11 @@ fn systemd_starts_the_driver_for_each_call_of_docker() {
         if graph.contains("one") { Ok(()) } else { Err(graph) }
     });
     systemd.run("docker rm --force one");
-    systemd.run("docker network rm shop");
+
+    systemd.run("docker run --detach --stop-timeout 0 --network shop busybox sleep 100000");
+    let results = "find /var/lib/cni/results -type f";
+    assert_ne!(systemd.run(results), "");
+    assert_eq!(systemd.shut_down().run(results), "", "Docker reaches the driver while the host shuts down");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::overlay::start_agent;
 
 #[test]
 fn the_same_command_on_each_host_creates_one_network() {
-    let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::debian_13()));
+    let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_docker()));
     let _configured = Agents::configure(&cluster);
     // They end with the PID namespaces of `hosts`, so they must be dropped later.
     let mut agents: Vec<Running> = Vec::new();
@@ -45,6 +45,15 @@ fn the_same_command_on_each_host_creates_one_network() {
     let target = last.vtep(Family::V4).to_string();
     let _ = assert_answers(first, (&target, 8080));
     drop((echo, containers));
+
+    // The first container of a host asks at once.
+    let (name, docker) = &hosts[2];
+    docker.command(&format!("rm --force {name}"));
+    let options = format!("--cgroup-parent={} --network shop --dns 10.94.3.1", docker.control_group());
+    for _ in 0..3 {
+        let answer = docker.command(&format!("run --rm {options} busybox nslookup -type=a web1"));
+        assert!(answer.contains(&addresses[0].1.to_string()), "{answer}");
+    }
     for (name, docker) in &hosts {
         docker.command(&format!("rm --force {name}"));
         docker.command("network rm shop");

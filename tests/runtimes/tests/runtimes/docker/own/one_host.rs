@@ -10,7 +10,7 @@ use super::{CREATE, address, assert_finds, assert_reaches};
 use crate::{assert_answers, assert_no_answer};
 
 /// Commands that fail, and a part of the error, which is one line.
-const MISTAKES: [(&str, &str); 8] = [
+const MISTAKES: [(&str, &str); 10] = [
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --ipv6 --subnet 10.7.0.0/16 shop",
         "--subnet 10.94.0.0/16 --subnet fd00:94::/64 --ipv6 NAME",
@@ -43,11 +43,19 @@ const MISTAKES: [(&str, &str); 8] = [
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o vnii=7 shop",
         "did you mean vni?",
     ),
+    (
+        "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 shop",
+        "has no effect with Docker; name the address of each port",
+    ),
+    (
+        "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 --subnet 10.95.0.0/16 shop",
+        "use one larger subnet",
+    ),
 ];
 
 #[test]
 fn docker_and_cnm_manage_the_same_containers() {
-    let docker = Docker::start(Box::new(Host::with_root(&Root::debian_13())));
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let outside = docker.outside();
     for (line, expected) in MISTAKES {
         let failed = docker.try_command(line);
@@ -57,7 +65,11 @@ fn docker_and_cnm_manage_the_same_containers() {
     }
     docker.command(CREATE);
     let again = docker.try_command(&CREATE.replace("shop", "other"));
-    assert!(again.error_text().contains("overlaps"), "{}", again.error_text());
+    assert!(
+        again.error_text().contains("overlaps") && !again.error_text().contains("leave it out"),
+        "{}",
+        again.error_text()
+    );
 
     let one = docker.run_container("one", "--network shop --network-alias first -p 8080:80 -p 8080:80/udp");
     let _two = docker.run_container("two", "--network shop --ip 10.94.77.9 --mac-address 02:00:00:00:00:77");
@@ -66,7 +78,7 @@ fn docker_and_cnm_manage_the_same_containers() {
     assert_finds(&docker, "two", "one", address(&docker, "one"));
     assert_eq!(docker.endpoint("two", "shop")["MacAddress"], "02:00:00:00:00:77");
     let taken = docker.try_command("run --rm --network shop --ip 10.94.77.9 busybox sleep 1");
-    assert!(taken.error_text().contains("10.94.77.9"), "{}", taken.error_text());
+    assert!(taken.error_text().contains("10.94.77.9 belongs to the container two"), "{}", taken.error_text());
 
     // Published ports are those of Docker.
     let _echo = one.echo_on(80);
@@ -87,7 +99,12 @@ fn docker_and_cnm_manage_the_same_containers() {
     // Several containers at the same time.
     let group = docker.control_group();
     let run = format!("docker run --detach --cgroup-parent={group} --network shop busybox sleep 100000");
-    let ids = docker.shell(&format!("for _ in $(seq 8); do {run} & done; wait"));
+    // `cnm prune` must not take them for deleted ones.
+    let prune = format!("{} prune shop", docker.plugins().program("cnm").display());
+    let start = format!("(for _ in $(seq 8); do {run} & done; wait; touch /run/started) &");
+    let ids = docker
+        .shell(&format!("{start} for _ in $(seq 1000); do test ! -e /run/started || break; {prune} >&2; done; wait"));
+    assert_eq!(docker.command("ps --quiet").lines().count(), 3 + 8, "{}", docker.logs());
     let mut addresses: Vec<IpAddr> = ids.lines().map(|id| address(&docker, id)).collect();
     addresses.sort();
     addresses.dedup();
@@ -95,7 +112,20 @@ fn docker_and_cnm_manage_the_same_containers() {
     addresses.into_iter().for_each(|address| assert_reaches(&one, address));
     docker.command(&format!("rm --force {}", ids.replace('\n', " ")));
 
-    docker.command("rm --force one two three");
+    // A container in two of our networks, and with a new name.
+    docker.command(&CREATE.replace("shop", "back").replace("10.94", "10.95"));
+    docker.command("network connect back two");
+    docker.cnm("check back two");
+    docker.command("rename two second");
+    docker.cnm("repair");
+    docker.cnm("check shop second");
+    assert!(docker.command("exec one nslookup -type=a second 10.94.1.1").contains("10.94.77.9"));
+
+    // Docker forgets its network also if the driver refuses.
+    let _sandbox = docker.sandbox("other");
+    docker.cnm("connect shop other");
+    docker.command("rm --force one second three");
+    docker.command("network rm back");
     docker.command("network rm shop");
     assert!(docker.links().iter().all(|link| !link.name.starts_with("vx")), "{:?}", docker.links());
     assert_eq!(docker.shell("find /var/lib/cnm /var/lib/cni -type f"), "", "{}", docker.logs());

@@ -31,19 +31,20 @@ fn assert_connected(docker: &Docker, situation: &str) {
     assert_finds(docker, "one", "two", address(docker, "two"));
     assert_eq!(address(docker, "fixed").to_string(), "10.94.77.9");
     assert_reaches(&one, address(docker, "fixed"));
-    eventually("all containers are described", || {
+    for name in ["one", "two", "fixed"] {
+        docker.cnm(&format!("check shop {name}"));
+    }
+    eventually("no other container is left", || {
         let graph = docker.cnm("graph shop");
         let endpoints = graph.lines().filter(|line| line.contains("cnm0")).count();
         let is_complete = endpoints == 3 && ["one", "two", "fixed"].iter().all(|name| graph.contains(name));
         if is_complete { Ok(()) } else { Err(format!("{graph}\n{}", docker.logs())) }
     });
-    docker.cnm("repair shop");
-    docker.cnm("check shop one");
 }
 
 #[test]
 fn containers_survive_restarts() {
-    let docker = Docker::start(Box::new(Host::with_root(&Root::debian_13())));
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let _outside = docker.outside();
     docker.command(CREATE);
     for (name, options) in [("one", ""), ("two", "-p 8080:80"), ("fixed", "--ip 10.94.77.9")] {
@@ -55,9 +56,11 @@ fn containers_survive_restarts() {
     docker.start_daemon("");
     assert_connected(&docker, "Docker was restarted");
 
+    let before = docker.command("inspect --format {{.State.Pid}} one");
     docker.stop_daemon("KILL");
-    docker.start_daemon("--live-restore");
+    docker.start_daemon("");
     assert_connected(&docker, "Docker was killed");
+    assert_ne!(docker.command("inspect --format {{.State.Pid}} one"), before, "Docker has started the container again");
 
     let before = docker.command("inspect --format {{.State.Pid}} one");
     docker.stop_daemon("KILL");
@@ -70,13 +73,48 @@ fn containers_survive_restarts() {
     assert_connected(&docker, "the host was switched off");
 
     docker.stop_driver();
-    let _ = docker.try_command("network connect shop one");
     assert_reaches(&docker.container("one"), address(&docker, "two"));
-    docker.start_driver();
-    docker.command("restart --time 0 one");
+    std::thread::scope(|scope| {
+        let restart = scope.spawn(|| docker.command("restart --time 0 one"));
+        eventually("Docker waits for the driver", || match docker.logs() {
+            logs if logs.contains("Unable to connect to plugin") => Ok(()),
+            logs => Err(logs),
+        });
+        docker.start_driver();
+        restart.join().expect("the container is restarted");
+    });
     assert_connected(&docker, "the driver was away");
 
     docker.command("rm --force one two fixed");
     docker.command("network rm shop");
+    assert_eq!(docker.shell("find /var/lib/cnm /var/lib/cni -type f"), "", "{}", docker.logs());
+}
+
+#[test]
+fn calls_that_the_driver_has_missed_are_made_up_for() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
+    let _outside = docker.outside();
+    docker.command(CREATE);
+    for (name, options) in [("one", ""), ("two", ""), ("fixed", "--ip 10.94.77.9"), ("removed", "")] {
+        let _ = docker.run_container(name, &format!("--network shop --stop-timeout 0 {options}"));
+    }
+    docker.cnm("check shop removed");
+    docker.lose_calls(|| {
+        docker.command("stop two fixed");
+        docker.command("rm --force removed");
+    });
+    docker.command("start fixed two");
+    assert_connected(&docker, "the containers were stopped without the driver");
+
+    docker.lose_calls(|| drop(docker.command("network disconnect shop fixed")));
+    docker.command("network connect --ip 10.94.77.9 shop fixed");
+    assert_connected(&docker, "a container was disconnected without the driver");
+
+    docker.lose_calls(|| {
+        docker.command("rm --force one two fixed");
+        docker.command("network rm shop");
+    });
+    docker.cnm("network rm shop");
+    assert!(docker.links().iter().all(|link| !link.name.starts_with("vx")), "{:?}", docker.links());
     assert_eq!(docker.shell("find /var/lib/cnm /var/lib/cni -type f"), "", "{}", docker.logs());
 }
