@@ -127,6 +127,11 @@ impl Network {
         })
     }
 
+    /// The configuration of the network's IPAM plugin.
+    pub(crate) fn ipam(&self) -> Option<Node<'_>> {
+        self.plugins.iter().find_map(Plugin::ipam)
+    }
+
     /// The objects with a `subnet` in the configurations of the IPAM plugins.
     pub(crate) fn ranges(&self) -> Vec<Node<'_>> {
         let mut found = Vec::new();

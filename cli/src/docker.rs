@@ -88,7 +88,7 @@ pub(crate) fn details(network: &Network, endpoints: Option<&[&Attachment]>) -> V
         "IPAM": {
             "Driver": "default",
             "Options": {},
-            "Config": ipam_configs(&network.ranges()),
+            "Config": ipam_configs(network),
         },
         "Internal": is_internal(network),
         "Attachable": true,
@@ -127,29 +127,34 @@ fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
 }
 
 /// One entry for each subnet. It has several ranges if containers do not get some addresses between them.
-fn ipam_configs(ranges: &[Node<'_>]) -> Vec<Value> {
+fn ipam_configs(network: &Network) -> Vec<Value> {
+    let ranges = network.ranges();
     let is_same = |one: &Node<'_>, other: &Node<'_>| one.text("subnet").ok() == other.text("subnet").ok();
     let mut configs = Vec::new();
     for (at, range) in ranges.iter().enumerate() {
         if !ranges[..at].iter().any(|earlier| is_same(earlier, range)) {
             let last = ranges.iter().rev().find(|other| is_same(other, range));
-            configs.push(ipam_config(range, last.unwrap_or(range)));
+            configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
     }
     configs
 }
 
-fn ipam_config(range: &Node<'_>, last: &Node<'_>) -> Value {
+fn ipam_config(network: &Network, range: &Node<'_>, last: &Node<'_>) -> Value {
     let text = |key: &str| range.text(key).ok().flatten();
     let mut config = json!({"Subnet": text("subnet")});
+    let subnet = range.cidr("subnet").ok().flatten();
     if let Some(gateway) = text("gateway") {
         config["Gateway"] = json!(gateway);
     }
     if let Some(addresses) = ip_range(range, last) {
         config["IPRange"] = json!(addresses);
     }
-    if let Ok(Some(addresses)) = range.get(AUX_ADDRESSES) {
-        config["AuxiliaryAddresses"] = json!(addresses.value());
+    let addresses = network.ipam().and_then(|ipam| ipam.object(AUX_ADDRESSES).ok()?);
+    for (name, address) in addresses.iter().flat_map(|addresses| addresses.entries().unwrap_or_default()) {
+        if address.as_ip().is_ok_and(|address| subnet.is_some_and(|subnet| subnet.contains(&address))) {
+            config["AuxiliaryAddresses"][name] = json!(address.value());
+        }
     }
     config
 }

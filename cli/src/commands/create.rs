@@ -12,7 +12,7 @@ use crate::configuration::{CNM, CREATED_BY, Network, new_file};
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::{add_defaults, families, json_or_text};
-use crate::new_network::{self, Driver, NewNetwork, NewSubnet, cluster, exclude_addresses};
+use crate::new_network::{self, Driver, NewNetwork, NewSubnet, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
 use crate::settings::Settings;
@@ -60,7 +60,9 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
     new.subnets = complete_arguments(runtime, arguments, &new, &networks)?;
     let mut conflist = new.conflist_with_ipam(other_ipam(arguments))?;
     let driver_plugin = &mut conflist["plugins"][0];
-    exclude_addresses(driver_plugin, &arguments.aux_address)?;
+    if !arguments.aux_address.is_empty() {
+        new.exclude_addresses(&mut driver_plugin["ipam"], &arguments.aux_address)?;
+    }
     add_ipam_options(driver_plugin, arguments)?;
     add_routes(&mut conflist, arguments)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);

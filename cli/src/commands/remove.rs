@@ -15,7 +15,7 @@ use crate::arguments::{PruneArguments, RemoveArguments};
 use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::cleaning::{Pruner, Report};
 use crate::commands::status::is_invalid_configuration;
-use crate::configuration::{Network, Plugin};
+use crate::configuration::Network;
 use crate::container;
 use crate::new_network::cluster;
 use crate::output::Output;
@@ -98,7 +98,7 @@ pub(super) fn remove_network(runtime: &Runtime, network: &Network, force: bool) 
         }
         pruned => pruned?,
     };
-    let data_dir = network.plugins.iter().find_map(Plugin::ipam).and_then(|ipam| ipam.text("dataDir").ok().flatten());
+    let data_dir = network.ipam().and_then(|ipam| ipam.text("dataDir").ok().flatten());
     host_local::delete_network(data_dir, name)?;
     match fs::remove_file(&network.file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

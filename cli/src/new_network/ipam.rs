@@ -1,11 +1,11 @@
 //! The addresses of a new network: the configuration of its IPAM plugin.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cni::Error;
 use ipnet::IpNet;
-use model::Family;
 use model::interface::first_address;
+use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
 use super::{Driver, NewNetwork, NewSubnet, Route, options};
@@ -65,9 +65,7 @@ impl NewNetwork {
         if let Some(gateway) = gateway {
             conf["gateway"] = json!(gateway);
         }
-        // With IPv4 and IPv6, the option is for the subnet that can be divided so.
-        let is_valid = |prefix: &u8| *prefix > subnet.prefix_len() && *prefix + 2 <= subnet.max_prefix_len();
-        if let Some(prefix) = host_prefix.filter(|prefix| range.is_none() && is_valid(prefix)) {
+        if let Some(prefix) = new.host_prefix(host_prefix) {
             conf["hostPrefix"] = json!(prefix);
         }
         if let Some((first, last)) = range {
@@ -112,74 +110,58 @@ pub(crate) fn add_routes(ipam: &mut Value, routes: &[Route]) {
     }
 }
 
-/// The key of a range with the names and addresses of `--aux-address`.
+/// The key of `host-local` with the names and addresses of `--aux-address`.
 pub(crate) const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
-/// Keeps containers from getting some addresses (`--aux-address`). As in networks of nerdctl, the ranges end before each of them and begin
-/// again behind it. In a subnet that the hosts of an overlay divide, the plugin does that.
-///
-/// # Errors
-/// If an address is in no subnet, or no address is left.
-pub(crate) fn exclude_addresses(plugin: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
-    let is_overlay = plugin["type"] == Driver::Overlay.plugin();
-    for (name, address) in addresses {
-        // An index would add missing keys.
-        let sets = plugin.pointer_mut("/ipam/ranges").and_then(Value::as_array_mut);
-        let sets = sets.into_iter().flatten().filter_map(Value::as_array_mut);
-        let mut sets = sets.filter(|set| subnet_of(&set[0]).is_some_and(|subnet| subnet.contains(address)));
-        let set = sets.next().ok_or_else(|| {
-            Error::config(format!("--aux-address {address} is not in a subnet of the network"))
-                .with_details("name its subnet with --subnet")
-        })?;
-        // For `cnm network inspect`. Plugins ignore the key.
-        set.iter_mut().for_each(|range| range[AUX_ADDRESSES][name] = json!(address));
-        if is_overlay && set[0]["rangeStart"].is_null() && set[0]["rangeEnd"].is_null() {
-            let excluded = set[0]["exclude"].as_array().cloned().unwrap_or_default();
-            set[0]["exclude"] = excluded.into_iter().chain([json!(address)]).collect();
-            continue;
+impl NewNetwork {
+    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's IPAM plugin.
+    ///
+    /// # Errors
+    /// If an address is in no subnet, or a host would have it as the gateway of the containers.
+    pub(crate) fn exclude_addresses(&self, ipam: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
+        let host_prefix = options::parse(self.driver, &self.options)?.host_prefix;
+        for (name, address) in addresses {
+            let refuse = |why: &str, advice: &str| {
+                Err(Error::config(format!("--aux-address {address} {why}")).with_details(advice))
+            };
+            let Some(subnet) = self.subnets.iter().find(|new| new.subnet.contains(address)) else {
+                return refuse("is not in a subnet of the network", "name its subnet with --subnet");
+            };
+            if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
+                let advice =
+                    "each host has the first address of its part of the subnet; give the other machine another one";
+                return refuse("is the gateway of a host", advice);
+            }
+            let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
+            if self.driver != Driver::Overlay && self.driver.has_ports() && gateway == Some(*address) {
+                return refuse("is the gateway, which this host has", "choose another --gateway");
+            }
+            if !ipam[AUX_ADDRESSES][name].is_null() {
+                return refuse(&format!("has the name {name}, like another one"), "give each address its own name");
+            }
+            ipam[AUX_ADDRESSES][name] = json!(address);
         }
-        let parts = set.iter().flat_map(|range| split(range, *address)).collect::<Vec<Value>>();
-        if parts.is_empty() {
-            return Err(Error::config(format!("--aux-address {address}: no address is left for containers")));
-        }
-        *set = parts;
+        Ok(())
     }
-    Ok(())
 }
 
-fn subnet_of(range: &Value) -> Option<IpNet> {
-    range["subnet"].as_str()?.parse().ok()
-}
-
-/// The parts of a range of `host-local` before and behind an address. The range itself if it does not have the address.
-fn split(range: &Value, address: IpAddr) -> Vec<Value> {
-    let Some(subnet) = subnet_of(range) else { return vec![range.clone()] };
-    let read = |key: &str| range[key].as_str().and_then(|text| text.parse::<IpAddr>().ok());
-    // As in host-local, containers cannot have the first address of a subnet, nor the last one of IPv4.
-    let last = subnet.hosts().next_back().unwrap_or(address);
-    let first = read("rangeStart").or_else(|| first_address(subnet)).unwrap_or(address);
-    let last = read("rangeEnd").unwrap_or(last);
-    if address < first || address > last {
-        return vec![range.clone()];
+impl NewSubnet {
+    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4 and IPv6, it is for
+    /// the subnet that can be divided so.
+    fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
+        let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
+        option.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
-    let part = |key: &str, end: IpAddr| {
-        let mut part = range.clone();
-        part[key] = json!(end);
-        part
-    };
-    let before = (first < address).then(|| neighbour(address, -1)).flatten().map(|end| part("rangeEnd", end));
-    let behind = (address < last).then(|| neighbour(address, 1)).flatten().map(|start| part("rangeStart", start));
-    before.into_iter().chain(behind).collect()
-}
 
-/// The address before (-1) or behind (1) another one.
-fn neighbour(address: IpAddr, offset: i8) -> Option<IpAddr> {
-    match address {
-        IpAddr::V4(address) => {
-            address.to_bits().checked_add_signed(offset.into()).map(|bits| Ipv4Addr::from_bits(bits).into())
-        }
-        IpAddr::V6(address) => {
-            address.to_bits().checked_add_signed(offset.into()).map(|bits| Ipv6Addr::from_bits(bits).into())
+    /// The gateway of the host that assigns an address of an overlay. `host_prefix` is the option of this name.
+    fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
+        match self.range {
+            Some((first, _)) if first != self.subnet.network() => Some(first),
+            Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
+            _ => {
+                let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
+                first_address(IpNet::new(address, prefix).ok()?)
+            }
         }
     }
 }

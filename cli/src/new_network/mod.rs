@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::id::network_id;
-pub(crate) use ipam::{AUX_ADDRESSES, add_routes, exclude_addresses};
+pub(crate) use ipam::{AUX_ADDRESSES, add_routes};
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
 const VERSION: Version = Version::V1_0_0;

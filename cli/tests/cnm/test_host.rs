@@ -175,6 +175,22 @@ impl TestHost {
         assert!(output.error_text().contains("error: "), "cnm {line}: {}", output.error_text());
         output.error_text()
     }
+
+    /// Runs `cnm`, which must fail. Its stderr must contain `expected`.
+    #[track_caller]
+    pub(crate) fn assert_refuses(&self, line: &str, expected: &str) {
+        let output = self.run_cnm(line);
+        let error = output.error_text();
+        assert!(!output.status.success() && error.contains(expected), "cnm {line}: {}{error}", output.text());
+    }
+
+    /// Runs `cnm`, which must succeed. Returns its stderr.
+    #[track_caller]
+    pub(crate) fn cnm_warnings(&self, line: &str) -> String {
+        let output = self.run_cnm(line);
+        assert!(output.status.success(), "cnm {line}: {}", output.error_text());
+        output.error_text()
+    }
 }
 
 /// Whether a sandbox has an interface.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use cni::json::Node;
 use cni::{Error, Request, Route, Version};
 
+use crate::OCCUPIED;
 use crate::address::Address;
 use crate::range::{RangeConf, RangeSet, overlapping};
 use crate::store::{FindHolder, Paths};
@@ -47,7 +48,8 @@ impl Conf {
             sets.push((ipam.path().to_owned(), vec![read_range(&ipam, subnet)?]));
         }
         read_sets(&ipam.list("ranges")?, &mut sets)?;
-        let sets = check_sets(&sets, request.version)?;
+        let mut sets = check_sets(&sets, request.version)?;
+        exclude_auxiliary_addresses(&ipam, &mut sets, &requested)?;
         Ok(Self {
             sets,
             routes: ipam.list("routes")?.iter().map(Route::parse).collect::<Result<_, _>>()?,
@@ -56,6 +58,22 @@ impl Conf {
             find_holder: if is_on_lan(&request.conf())? { plugin::find_holder } else { |_| Ok(None) },
         })
     }
+}
+
+/// Removes the addresses of other machines (`auxiliaryAddresses`) from the sets. It is an error if one of them is `requested`.
+fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
+    let Some(addresses) = ipam.object("auxiliaryAddresses")? else { return Ok(()) };
+    for (name, entry) in addresses.entries()? {
+        let address = Address::from(entry.as_ip()?);
+        if requested.contains(&address) {
+            let msg = format!("requested IP address {address} is not available: it is the auxiliary address {name:?}");
+            return Err(Error::new(OCCUPIED, msg).with_details("request another one"));
+        }
+        for set in &mut *sets {
+            *set = set.without(address).ok_or_else(|| entry.invalid("no address is left for containers"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the containers are connected to the LAN of the host, so that the host and its router may have addresses of the

@@ -82,6 +82,8 @@ impl Plugin for HostLocal {
          \x20             each container gets one address from each set\n\
          \x20 subnet, rangeStart, rangeEnd, gateway\n\
          \x20             a set with a single range, before those of \"ranges\"\n\
+         \x20 auxiliaryAddresses\n\
+         \x20             {name: address} of other machines; no container gets them, also not on request\n\
          \x20 routes      copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
          \x20 resolvConf  a file like /etc/resolv.conf; its name servers are copied to the result\n\
          \x20 dataDir     the folder for the reservations (default /var/lib/cni/networks)\n\
@@ -90,7 +92,17 @@ impl Plugin for HostLocal {
     }
 
     fn keys(&self) -> &'static [&'static str] {
-        &["ranges", "subnet", "rangeStart", "rangeEnd", "gateway", "routes", "resolvConf", "dataDir"]
+        &[
+            "ranges",
+            "subnet",
+            "rangeStart",
+            "rangeEnd",
+            "gateway",
+            "auxiliaryAddresses",
+            "routes",
+            "resolvConf",
+            "dataDir",
+        ]
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {

@@ -127,6 +127,20 @@ impl RangeSet {
         Ok(Self(ranges))
     }
 
+    /// The set without an address: its range ends before it, and begins again behind it. `None` if no address is left.
+    pub(crate) fn without(&self, address: Address) -> Option<Self> {
+        let mut ranges = Vec::with_capacity(self.0.len() + 1);
+        for range in &self.0 {
+            if range.contains(address) {
+                ranges.extend((range.start < address).then(|| Range { end: Address(address.0 - 1), ..*range }));
+                ranges.extend((address < range.end).then(|| Range { start: Address(address.0 + 1), ..*range }));
+            } else {
+                ranges.push(*range);
+            }
+        }
+        (!ranges.is_empty()).then_some(Self(ranges))
+    }
+
     /// The subnets of its ranges, as text.
     pub(crate) fn subnets(&self) -> String {
         let mut subnets: Vec<String> = self.0.iter().map(|range| range.subnet.to_string()).collect();

@@ -21,9 +21,8 @@ use model::{
 };
 
 /// The keys that `bridge` does not have.
-const OWN_KEYS: [&str; 13] = [
+const OWN_KEYS: [&str; 12] = [
     "ipam.hostPrefix",
-    "ipam.exclude",
     "vni",
     "port",
     "encrypted",
@@ -65,7 +64,6 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
   ipam.hostPrefix  with host-local: prefix length of the part of the subnet that each host assigns. With overlay-agent, each
                    host claims a free part; otherwise the last bits of its address select it. Default with a control plane:
                    24 for a /16 subnet; otherwise no parts
-  ipam.exclude     list of addresses that no host assigns, in a subnet that is divided
   ingress          true: ports that containers publish answer on every host that takes part in the network. The entry of
                    portmap needs this key, too
   mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)

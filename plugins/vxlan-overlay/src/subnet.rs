@@ -14,7 +14,7 @@ use model::{default_host_prefix, preferred_part};
 use crate::agent::HostParts;
 
 /// The keys of `ipam` that describe a range.
-const RANGE_KEYS: [&str; 6] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix", "exclude"];
+const RANGE_KEYS: [&str; 5] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix"];
 
 /// The subnets of the network, and the parts from which this host assigns addresses.
 #[derive(Debug, Clone, PartialEq)]
@@ -103,9 +103,8 @@ impl Division<'_> {
         let own_gateway =
             self.own.and_then(|own| own.gateways.iter().copied().find(|address| subnet.contains(address)));
         let own_gateway = own_gateway.or_else(|| first_address(parts[0])).filter(|_| self.is_gateway);
-        let mut used = range.list("exclude")?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
-        used.extend(self.own.iter().flat_map(|own| &own.used));
-        let ranges = parts.iter().flat_map(|part| free_ranges(*part, &used));
+        let used = self.own.map_or(&[][..], |own| &own.used);
+        let ranges = parts.iter().flat_map(|part| free_ranges(*part, used));
         let ranges = ranges.map(|(first, last)| range_conf(subnet, Some(first), Some(last), gateway.or(own_gateway)));
         let ranges = ranges.collect();
         found.parts.extend(parts);
@@ -158,8 +157,8 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// The ranges of a part without some addresses: those in `exclude`, and those that containers on other hosts have. They have moved there,
-/// or another host had the same part.
+/// The ranges of a part without the addresses that containers on other hosts have. They have moved there, or another host had the same
+/// part.
 fn free_ranges(part: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| part.contains(address)).collect();
     used.sort_unstable();

@@ -19,7 +19,7 @@ pub(super) fn subnets() {
     );
     let shown = &host.cnm_json("inspect n")[0]["IPAM"]["Config"];
     let expected = json!([{
-        "Subnet": "10.7.0.0/24", "Gateway": "10.7.0.9", "IPRange": "10.7.0.3-10.7.0.5",
+        "Subnet": "10.7.0.0/24", "Gateway": "10.7.0.9", "IPRange": "10.7.0.2-10.7.0.5",
         "AuxiliaryAddresses": {"router": "10.7.0.2", "printer": "10.7.0.4"},
     }]);
     assert_eq!(shown, &expected);
@@ -28,8 +28,35 @@ pub(super) fn subnets() {
     assert!(one.run("ip route show default").contains("via 10.7.0.9"));
     let _three = host.sandbox("three");
     assert!(host.cnm_error("connect n three").contains("no IP addresses available"));
-    let error = host.cnm_error("network create --subnet 10.8.0.0/24 --aux-address a=10.7.0.2 x");
-    assert!(error.contains("--aux-address 10.7.0.2 is not in a subnet of the network"), "{error}");
+}
+
+/// Neither a container nor a host gets such an address.
+pub(super) fn aux_address() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let _one = host.sandbox("one");
+    // The host's part of the overlay follows from its address 198.51.100.1.
+    for (options, subnet) in [("", "10.7.1.0/24"), ("-d overlay", "10.7.0.0/16")] {
+        host.cnm(&format!("network create {options} --subnet {subnet} --aux-address a=10.7.1.2,z=10.7.1.254 n"));
+        let shown = &host.cnm_json("inspect n")[0]["IPAM"]["Config"][0];
+        assert_eq!((&shown["AuxiliaryAddresses"]["z"], shown.get("IPRange")), (&json!("10.7.1.254"), None));
+        for request in ["--ip 10.7.1.2", "--args IP=10.7.1.2;IgnoreUnknown=1"] {
+            host.assert_refuses(&format!("connect n one {request}"), "it is the auxiliary address \"a\"");
+        }
+        assert!(addresses(&host.cnm_json("connect n one"))[0].starts_with("10.7.1.3/"), "{options}");
+        host.cnm("network rm --force n");
+    }
+    for (options, error) in [
+        ("--aux-address a=10.7.0.2", "--aux-address 10.7.0.2 is not in a subnet of the network"),
+        ("--aux-address a=10.8.0.1", "is the gateway, which this host has"),
+        ("--aux-address a=10.8.0.2,a=10.8.0.3", "give each address its own name"),
+        ("--aux-address a=10.8.0.2 --ip-range 10.8.0.2/32", "no address is left for containers"),
+        ("--aux-address a=10.8.9.1 -d overlay", "is the gateway of a host"),
+        ("--aux-address a=10.8.9.65 -d overlay -o hostPrefix=26", "is the gateway of a host"),
+        ("--aux-address a=10.8.9.7 -d overlay --ip-range 10.8.9.7-10.8.9.99", "is the gateway of a host"),
+    ] {
+        host.assert_refuses(&format!("network create --subnet 10.8.0.0/16 {options} x"), error);
+    }
 }
 
 pub(super) fn families() {

@@ -30,7 +30,8 @@ use Here::{Refused, Works, WorksWith};
 type Case = (&'static [&'static str], Here);
 
 const CREATE: &[Case] = &[
-    (&["--subnet", "--gateway", "--ip-range", "--aux-address"], Works(create::subnets)),
+    (&["--subnet", "--gateway", "--ip-range"], Works(create::subnets)),
+    (&["--aux-address"], Works(create::aux_address)),
     (
         &["--ipv4", "--ipv6", "com.docker.network.enable_ipv4", "com.docker.network.enable_ipv6"],
         Works(create::families),

@@ -321,3 +321,15 @@ fn concurrent_adds_get_different_addresses() {
     });
     assert_eq!(given.iter().collect::<std::collections::BTreeSet<_>>().len(), 160);
 }
+
+#[test]
+fn no_container_gets_an_auxiliary_address() {
+    let data = tempfile::tempdir().expect("a folder");
+    let ipam = format!(r#"{V4},"auxiliaryAddresses":{{"a":"10.7.0.2","b":"10.7.0.4","c":"10.7.0.6"}}"#);
+    let requested = add("c0", &conf(data.path(), &ipam, r#","runtimeConfig":{"ips":["10.7.0.4"]}"#));
+    let error = requested.expect_err("refused");
+    assert!(error.code == OCCUPIED && error.msg.ends_with("it is the auxiliary address \"b\""), "{error}");
+    let conf = conf(data.path(), &ipam, "");
+    assert_eq!(["c1", "c2"].map(|id| addresses(&add(id, &conf))), [["10.7.0.3/29"], ["10.7.0.5/29"]]);
+    assert_eq!(add("c3", &conf).expect_err("no address is left").code, Code::TryAgain);
+}
