@@ -13,6 +13,7 @@ use model::{
 use crate::errors::NO_VLAN_FILTERING;
 use crate::resources::address::refuse_conflict;
 use crate::resources::link_errors::{check_mtu, find_conflict};
+use crate::resources::unmanaged;
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
 
@@ -123,6 +124,11 @@ fn check_links(kernel: &mut dyn Kernel, network: &Network, endpoint: Option<&Lin
         // STATUS is called without a sandbox, so parents in a sandbox cannot be checked.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
             check_parent(kernel, name, *mtu, created_as.as_ref(), endpoint)?;
+        }
+        if let SharedResource::Unmanaged { name, kind } = resource {
+            unmanaged::check(&mut Session::new(kernel, &mut CallState::default()), name, kind)
+                .map_err(not_available)?;
+            check_need(kernel, Need::NotDown(name.clone()))?;
         }
     }
     Ok(())

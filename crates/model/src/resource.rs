@@ -14,6 +14,13 @@ use crate::{
 pub enum SharedResource {
     /// A link.
     Link(LinkSpec),
+    /// A link that the administrator has created: a bridge with a LAN behind it, or a VRF. Nothing changes or deletes it.
+    Unmanaged {
+        /// Its name.
+        name: String,
+        /// Its `IFLA_INFO_KIND`.
+        kind: &'static str,
+    },
     /// The parent interface of the endpoints' links (macvlan, ipvlan). It usually exists before the first ADD.
     Parent {
         /// Its network namespace.

@@ -79,13 +79,14 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             initial_sysctls: sysctls::of_gateway(&self.bridge, self.dad && self.other_hosts == OtherHosts::None),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
-        let bridge = if self.unmanaged {
-            SharedResource::Parent { netns: Netns::Host, name: self.bridge.clone(), mtu: None, created_as: None }
+        let unmanaged = |name: &String, kind| SharedResource::Unmanaged { name: name.clone(), kind };
+        let resources = if self.unmanaged {
+            vec![unmanaged(&self.bridge, "bridge")]
         } else {
-            SharedResource::Link(bridge)
+            self.vrf.iter().map(|vrf| unmanaged(vrf, "vrf")).chain([SharedResource::Link(bridge)]).collect()
         };
         let endpoint_links = EndpointLinks::OnHost { bridge: Some(self.bridge.clone()) };
-        Network { resources: vec![bridge], endpoint_links, ..Network::default() }
+        Network { resources, endpoint_links, ..Network::default() }
     }
 
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {

@@ -19,6 +19,7 @@ pub(crate) mod shaping;
 pub(crate) mod source_routing;
 mod sysctl;
 pub(crate) mod tuning;
+pub(crate) mod unmanaged;
 pub(crate) mod unreachable;
 mod up;
 mod vlans;
@@ -70,6 +71,7 @@ pub(crate) fn ensure_all(
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::ensure(session, network, lifetime, spec)?,
+            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as } => {
                 parent::ensure(session, network, *netns, name, *mtu, created_as.as_ref())?;
             }
@@ -121,6 +123,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::check(session, spec)?,
+            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as: _ } => parent::check(session, *netns, name, *mtu)?,
             SharedResource::Port { link, flags } => port::check(session, link, *flags)?,
             SharedResource::Vlans { link, vlans, keep_default } => vlans::check(session, link, vlans, *keep_default)?,

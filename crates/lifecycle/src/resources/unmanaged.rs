@@ -1,0 +1,17 @@
+//! Links of the host that the administrator has created, and that a network only uses.
+
+use cni::Error;
+use model::Netns;
+
+use crate::errors::{drift, missing};
+use crate::session::Session;
+
+/// Fails unless the host has a link of this name and kind. The kernel would also add ports to a link of another kind, such as a bond.
+pub(crate) fn check(session: &mut Session<'_>, name: &str, kind: &str) -> Result<(), Error> {
+    let error = match session.link(Netns::Host, name)? {
+        Some(link) if link.kind.name() == kind => return Ok(()),
+        Some(_) => drift(format!("the interface {name}"), format!("is not a {kind}")),
+        None => missing(format!("the {kind} {name}")),
+    };
+    Err(error.with_details(format!("create the {kind}, or name one that exists; see: ip link show type {kind}")))
+}
