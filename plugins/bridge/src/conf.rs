@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cni::json::Node;
-use cni::{Command, Dns, Error, Request};
+use cni::{Code, Command, Dns, Error, Request};
 use ipnet::IpNet;
 use model::configuration::{MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
 use model::interface::first_address;
@@ -102,6 +102,11 @@ impl Bridge {
         let trunk = conf.get("vlanTrunk")?;
         let internal = conf.flag("internal")?;
         let gateway_modes = [gateway_mode(&conf, "gatewayModeIPv4")?, gateway_mode(&conf, "gatewayModeIPv6")?];
+        let mac = match wanted_mac(request, MAC_SOURCES) {
+            // Unknown `CNI_ARGS` are an error of DEL, too, as in the reference plugin.
+            Err(error) if is_deleting(request.command) && error.code != Code::InvalidEnvironment => None,
+            mac => mac?,
+        };
         let mut this = Self {
             bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
@@ -123,7 +128,7 @@ impl Bridge {
             spoof_check: conf.flag("macspoofchk")?,
             dad: conf.flag("enabledad")?,
             stay_down: conf.flag("disableContainerInterface")?,
-            mac: wanted_mac(request, MAC_SOURCES)?,
+            mac,
             vlan,
             vlans: vlans(&conf, vlan)?,
             vlan_filtering: vlan != 0 || trunk.is_some(),
