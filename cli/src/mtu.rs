@@ -14,7 +14,7 @@ const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// The MTU that the kernel chooses for a bridge and a veth pair.
-const DEFAULT: u32 = 1500;
+pub(crate) const DEFAULT: u32 = 1500;
 
 /// Chooses the MTU in the configuration of a bridge network if it is `unset`: that of the network's containers, or that of the way out
 /// if there are none.

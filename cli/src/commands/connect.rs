@@ -12,6 +12,7 @@ use crate::arguments::{AttachmentArguments, ConnectArguments, DisconnectArgument
 use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::endpoint_options::DriverOptions;
 use crate::commands::gateway_order::order_gateways;
+use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::host_ports::check_host_ports;
 use crate::commands::refused_packets::check_forwarding;
 use crate::commands::remove::container_text;
@@ -288,6 +289,7 @@ pub(crate) fn check(runtime: &Runtime, arguments: &AttachmentArguments, style: S
     let connected_to = network_of(runtime, &attachment)?;
     let is_checked = PluginChain::new(runtime, &connected_to, &attachment)?.check()?;
     check_forwarding(&connected_to)?;
+    check_host_addresses(&connected_to)?;
     let ifname = &attachment.ifname;
     let text = if is_checked {
         style.green(&format!("{ifname} of {sandbox} is connected to {network}, and nothing has changed"))

@@ -6,11 +6,12 @@ use cni::{Code, Error};
 use serde_json::{Value, json};
 
 use crate::arguments::CreateArguments;
+use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::ingress;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::{CNM, CREATED_BY, Network, new_file};
 use crate::mtu;
-use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
+use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::{add_defaults, families, json_or_text};
 use crate::new_network::{self, Driver, NewNetwork, NewSubnet, cluster};
 use crate::output::Output;
@@ -66,6 +67,7 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
     add_ipam_options(driver_plugin, arguments)?;
     add_routes(&mut conflist, arguments)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    check_bursts(&conflist)?;
     conflist[CREATED_BY] = json!(CNM);
     // Without it, CRI-O disconnects the containers of all other runtimes when it starts.
     conflist["disableGC"] = json!(true);
@@ -89,6 +91,9 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
         // Something is missing that can be installed or started later, such as overlay-agent.
         Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {error}"),
         Ok(_) => {}
+    }
+    if let Err(error) = check_host_addresses(&network) {
+        eprintln!("warning: {error}");
     }
     new_file::write(&file, &conflist)?;
     let network = Network { file, ..network };

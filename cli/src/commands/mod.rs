@@ -6,6 +6,7 @@ pub(crate) mod create;
 mod endpoint_options;
 mod gateway_order;
 pub(crate) mod graph;
+mod host_addresses;
 mod host_ports;
 pub(crate) mod ingress;
 pub(crate) mod install;

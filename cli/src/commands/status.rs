@@ -4,8 +4,10 @@ use cni::{ALL_PROBLEMS, Code, Command, Error, Version};
 use serde_json::{Value, json};
 use system::process::is_root;
 
+use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::refused_packets::check_forwarding;
 use crate::configuration::{Network, Plugin};
+use crate::new_network::options::name_option;
 use crate::output::{Output, Style};
 use crate::privileges::require_root;
 use crate::runtime::{ContainerVariables, Runtime};
@@ -21,6 +23,7 @@ pub(crate) fn status(runtime: &Runtime, argument: &str, style: Style) -> Result<
     let name = &network.name;
     let has_status = check_plugins(runtime, &network)?;
     check_forwarding(&network)?;
+    check_host_addresses(&network)?;
     let remark = if has_status {
         String::new()
     } else {
@@ -47,7 +50,8 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &Network) -> Result<bool
         match request_of_1_1_0(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
                 request[ALL_PROBLEMS] = true.into();
-                runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
+                let status = runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default());
+                status.map_err(|error| name_option(error, &network.metadata().options))?;
             }
             _ => all_called = false,
         }

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::rootless::check_driver;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::Network as CniNetwork;
-use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
+use crate::mtu;
+use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::{INTERFACE_PREFIX, add_defaults, families};
 use crate::new_network::{Driver, NewSubnet, cluster};
 use crate::podman::network::{IPAM_DRIVER, Network};
@@ -80,8 +81,10 @@ pub(super) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
         // Rootless podman has another way out than this process, so the first container's `setup` chooses the value.
         document["options"]["mtu"] = json!("0");
     }
-    let conflist = new.conflist()?.to_string();
-    let network = CniNetwork::from_saved(conflist.as_bytes(), &runtime.configurations)?;
+    let mut conflist = new.conflist()?;
+    mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    check_bursts(&conflist)?;
+    let network = CniNetwork::from_saved(conflist.to_string().as_bytes(), &runtime.configurations)?;
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     check_bridge(&network, &networks)?;
     match check_plugins(runtime, &network) {

@@ -4,10 +4,12 @@ use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use model::Family;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::configuration::Network;
-use crate::new_network::{Driver, NewSubnet, dns_plugin};
+use crate::mtu;
+use crate::new_network::options::LIMITS;
+use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::subnets::{self, Pools, UsedSubnet, derived_overlay_subnet, derived_ula, find_overlap};
 
@@ -37,6 +39,25 @@ pub(crate) fn check_bridge(new: &Network, networks: &[Network]) -> Result<(), Er
         Some(other) => Err(Error::config(format!("network {} has the bridge {name} already", other.name))
             .with_details("choose another name for the bridge, or leave it out")),
     }
+}
+
+/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger than the burst.
+pub(crate) fn check_bursts(conflist: &Value) -> Result<(), Error> {
+    /// The header of an Ethernet frame with a VLAN tag, bytes.
+    const HEADER: u64 = 18;
+    let mtu = conflist["plugins"][0]["mtu"].as_u64().filter(|mtu| *mtu != 0).unwrap_or(mtu::DEFAULT.into());
+    let mut plugins = conflist["plugins"].as_array().into_iter().flatten();
+    let Some(limits) = plugins.find(|plugin| plugin["type"] == BANDWIDTH) else { return Ok(()) };
+    for (rate, key) in LIMITS {
+        let Some((rate, burst)) = limits[rate].as_u64().zip(limits[key].as_u64()) else { continue };
+        // The kernel gets the burst as a time. Rounding takes less than two microseconds of it.
+        let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
+        if rate != 0 && burst < needed {
+            return Err(Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
+                .with_details(format!("use at least {needed}, or leave it out")));
+        }
+    }
+    Ok(())
 }
 
 /// Whether containers can find each other by name: the plugin `dnsname` is installed and has all that it needs.

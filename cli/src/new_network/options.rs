@@ -43,6 +43,17 @@ enum Setting {
     Unsupported(&'static str),
 }
 
+impl Setting {
+    /// The key of a plugin that gets the value.
+    const fn key(self) -> Option<&'static str> {
+        match self {
+            Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
+            Of(_, setting) => setting.key(),
+            _ => None,
+        }
+    }
+}
+
 /// An option of some drivers.
 struct OptionSpec {
     /// [`ALL`] drivers, or those that have it.
@@ -235,12 +246,16 @@ pub(super) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
 
 /// The longest burst that the plugin `bandwidth` accepts, bits.
 const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
+/// The shortest default burst, bits: a packet with the largest MTU, and its Ethernet header, must pass.
+const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
+/// The keys of the plugin `bandwidth` for each direction: rate and burst.
+pub(super) const LIMITS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
 
 /// Adds the bursts that the plugin `bandwidth` needs. The default is the traffic of one second.
 fn add_bursts(limits: &mut Map<String, Value>) {
-    for (rate, burst) in [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")] {
-        if let Some(rate) = limits.get(rate).and_then(Value::as_u64) {
-            limits.entry(burst).or_insert_with(|| json!(rate.min(MAX_BURST)));
+    for (rate, burst) in LIMITS {
+        if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
+            limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
         }
     }
 }
@@ -251,7 +266,8 @@ fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Erro
         Flag(key) => (key, json!(flag(value)?)),
         Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
         Text(key) => (key, json!(value)),
-        List(key) => (key, json!(value.split(':').collect::<Vec<_>>())),
+        List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
+        List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
         Bits(key) => (key, json!(bits(value)?)),
         _ => return Ok(None),
     };
@@ -270,7 +286,20 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
         Some(similar) => format!("did you mean {similar}?"),
         None => format!("its options are {}", known.join(", ")),
     };
-    Error::config(format!("the driver {} has no option {name}", driver.name())).with_details(details)
+    let mode = if driver == Driver::UnmanagedBridge { " with mode=unmanaged" } else { "" };
+    Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
+}
+
+/// Replaces the key of a plugin in an error by the name that it has in the `options` of the user.
+pub(crate) fn name_option(mut error: Error, options: &BTreeMap<String, String>) -> Error {
+    for option in OPTIONS {
+        let name = option.names.iter().find(|name| options.contains_key(**name));
+        let Some((name, key)) = name.zip(option.setting.key()).filter(|(name, key)| *name != key) else { continue };
+        // A colon follows each key that an error is about.
+        let parts = error.msg.split(": ").map(|part| if part == key { format!("option {name}") } else { part.into() });
+        error.msg = parts.collect::<Vec<String>>().join(": ");
+    }
+    error
 }
 
 /// Parses a boolean like Go. An option without a value (`-o icc`) is `true`.

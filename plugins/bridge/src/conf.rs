@@ -169,13 +169,23 @@ impl Bridge {
                 .key_error(key, "the gateway mode isolated needs an internal network")
                 .with_details("add \"internal\": true"));
         }
-        let mut outbound = ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound);
-        if let Some((key, _)) = outbound
-            .find(|(_, address)| address.is_some_and(|address| self.masquerade[Family::of(address) as usize].is_none()))
-        {
+        for (key, address) in ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound) {
+            let Some(address) = address else { continue };
+            if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
+                return Err(conf
+                    .key_error(key, format!("other machines cannot answer to {address}"))
+                    .with_details("name an address that the host has in their network, or leave it out"));
+            }
+            if self.masquerade[Family::of(address) as usize].is_none() {
+                return Err(conf.key_error(key, "packets of this network keep their addresses").with_details(
+                    "leave out the address: it needs ipMasq, and a network that is neither internal nor routed",
+                ));
+            }
+        }
+        if let Some(name) = self.trusted.iter().find(|name| cni::validate_ifname(name).is_err()) {
             return Err(conf
-                .key_error(key, "packets of this network keep their addresses")
-                .with_details("add \"ipMasq\": true, or leave out the address"));
+                .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
+                .with_details("a name has 1 to 15 bytes, without / : % and white space"));
         }
         if self.gateway_device().len() > 15 {
             let what = format!(

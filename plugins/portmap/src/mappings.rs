@@ -18,7 +18,8 @@ pub(crate) struct Mapping {
 
 /// Parses and validates the list. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
-    let default = request.conf().ip("defaultHostIP")?;
+    // 0.0.0.0 is Docker's default value, with which it publishes ports at all addresses, also those of IPv6.
+    let default = host_address(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
     let mut mappings: Vec<Mapping> = Vec::new();
     let mut known: HashMap<_, Vec<PublishedPort>> = HashMap::new();
@@ -57,18 +58,23 @@ fn has_no_address(request: &Request, node: &Node<'_>) -> bool {
 fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPort, Error> {
     let protocol = node.text("protocol")?.unwrap_or("tcp").to_ascii_lowercase();
     let protocol = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|known| known.as_str() == protocol);
-    let host = node.ip("hostIP").map(|host| default.or(host))?;
-    if host.is_some_and(|host| matches!(host, IpAddr::V6(host) if host.is_loopback())) {
-        return Err(node
-            .invalid_value("hostIP", "ports cannot be published on the IPv6 loopback address")
-            .with_details("the kernel does not forward packets from ::1; use 127.0.0.1"));
-    }
+    let host = default.or(host_address(node, "hostIP")?);
     Ok(PublishedPort {
         protocol: protocol.ok_or_else(|| node.invalid_value("protocol", "expected tcp, udp or sctp"))?,
         host,
         port: parse_port(node, "hostPort", "host")?,
         target_port: parse_port(node, "containerPort", "container")?,
     })
+}
+
+/// Parses an address of the host at which ports are published.
+fn host_address(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
+    match node.ip(key)? {
+        Some(IpAddr::V6(host)) if host.is_loopback() => Err(node
+            .invalid_value(key, "ports cannot be published on the IPv6 loopback address")
+            .with_details("the kernel does not forward packets from ::1; use 127.0.0.1")),
+        host => Ok(host),
+    }
 }
 
 /// Parses a port number. `side` is `host` or `container`, for the reference plugin's error text.

@@ -6,6 +6,7 @@
 mod connect;
 mod create;
 mod drivers;
+mod values;
 mod vm;
 
 use std::collections::BTreeSet;

@@ -41,7 +41,7 @@ fn invalid_networks_are_refused_with_a_reason() {
         ("--subnet 10.89.30.128/25", "overlaps subnet 10.89.30.0/24"),
         ("--subnet 10.89.31.0/24 --ipam-driver dhcp", "dhcp"),
         ("--interface-name br-own", "network web has the bridge br-own already"),
-        ("-o com.docker.network.bridge.gateway_mode_ipv4=closed", "gatewayModeIPv4"),
+        ("-o com.docker.network.bridge.gateway_mode_ipv4=closed", "gateway_mode_ipv4"),
     ] {
         let refused = podman.try_command(&format!("network create -d cnm-bridge {options} other"));
         assert!(!refused.status.success(), "{options} is accepted");
