@@ -86,7 +86,8 @@ pub(crate) struct CreateArguments {
     /// Option of the driver, see below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) options: Vec<(String, String)>,
-    /// Additional route for the containers. Can be repeated
+    /// Additional route for the containers. With unreachable, blackhole or prohibit as the gateway, they cannot send packets to the
+    /// subnet. Can be repeated
     #[arg(long, value_name = "SUBNET,GATEWAY[,METRIC]", value_parser = parse_route)]
     pub(crate) route: Vec<Route>,
     /// Name of the bridge; for macvlan and ipvlan, of the parent interface

@@ -92,15 +92,18 @@ pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
     parse().ok_or_else(|| "expected a range like 10.7.0.128/25 or 10.7.0.20-10.7.0.99".to_owned())
 }
 
-/// Parses `SUBNET,GATEWAY[,METRIC]`.
+/// Parses `SUBNET,GATEWAY[,METRIC]`. A type of route can be in the place of the gateway.
 pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     let parse = || {
         let mut parts = text.split(',');
-        let (destination, gateway) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (destination, gateway) = (parts.next()?.parse().ok()?, parts.next()?);
+        let gateway = if Route::TYPES_WITHOUT_GATEWAY.contains(&gateway) { None } else { Some(gateway.parse().ok()?) };
         let metric = parts.next().map(str::parse).transpose().ok()?;
         parts.next().is_none().then_some(Route { destination, gateway, metric })
     };
-    parse().ok_or_else(|| "expected a route like 10.9.0.0/16,10.7.0.2 or 10.9.0.0/16,10.7.0.2,100".to_owned())
+    parse().ok_or_else(|| {
+        "expected a route like 10.9.0.0/16,10.7.0.2 or 10.9.0.0/16,10.7.0.2,100 or 10.9.0.0/16,unreachable".to_owned()
+    })
 }
 
 /// Parses the scope of a network.

@@ -13,7 +13,7 @@ use crate::configuration::{CNM, CREATED_BY, Network, new_file};
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::{add_defaults, families, json_or_text};
-use crate::new_network::{self, Driver, NewNetwork, NewSubnet, cluster};
+use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
 use crate::settings::Settings;
@@ -65,7 +65,7 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
         new.exclude_addresses(&mut driver_plugin["ipam"], &arguments.aux_address)?;
     }
     add_ipam_options(driver_plugin, arguments)?;
-    add_routes(&mut conflist, arguments)?;
+    add_routes(&mut conflist, &arguments.route)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
     check_bursts(&conflist)?;
     conflist[CREATED_BY] = json!(CNM);
@@ -133,24 +133,6 @@ fn add_ipam_options(plugin: &mut Value, arguments: &CreateArguments) -> Result<(
             .with_details("leave out --ipam-opt, or --ipam-driver none"));
     }
     arguments.ipam_opt.iter().for_each(|(key, value)| plugin["ipam"][key] = json_or_text(value));
-    Ok(())
-}
-
-/// Adds the routes of `--route`.
-fn add_routes(conflist: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
-    if arguments.route.is_empty() {
-        return Ok(());
-    }
-    let ipam = &mut conflist["plugins"][0]["ipam"];
-    if ipam.is_null() {
-        return Err(Error::config("--route: containers of this network have no addresses, so they cannot have routes")
-            .with_details("leave out --route, or --ipam-driver none"));
-    }
-    if arguments.ipam_driver == "dhcp" {
-        return Err(Error::config("--route: with --ipam-driver dhcp, the routes are those of the DHCP server")
-            .with_details("leave out --route"));
-    }
-    new_network::add_routes(ipam, &arguments.route);
     Ok(())
 }
 

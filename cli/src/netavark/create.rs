@@ -59,11 +59,6 @@ pub(super) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
         return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only")
             .with_details("leave out --subnet and --ipv6"));
     }
-    let has_routes = !network.container_routes(driver)?.is_empty();
-    if ipam_driver == Some("dhcp") && has_routes {
-        return Err(Error::config("--route: with --ipam-driver dhcp, the routes are those of the DHCP server")
-            .with_details("leave out --route"));
-    }
     if !matches!(ipam_driver, Some("none" | "dhcp")) {
         let ipv6 = network.ipv6_enabled.then_some(true);
         let from_options = families(&new.options)?;
@@ -82,6 +77,7 @@ pub(super) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
         document["options"]["mtu"] = json!("0");
     }
     let mut conflist = new.conflist()?;
+    network.add_routes(driver, &mut conflist)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
     check_bursts(&conflist)?;
     let network = CniNetwork::from_saved(conflist.to_string().as_bytes(), &runtime.configurations)?;

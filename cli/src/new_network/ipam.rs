@@ -8,7 +8,7 @@ use model::interface::first_address;
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
-use super::{Driver, NewNetwork, NewSubnet, Route, options};
+use super::{Driver, NewNetwork, NewSubnet, options};
 
 impl NewNetwork {
     pub(super) fn has_family(&self, family: Family) -> bool {
@@ -94,20 +94,6 @@ impl NewNetwork {
 pub(super) fn of_dhcp() -> Value {
     let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
     json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]})
-}
-
-/// Adds routes to the configuration of an IPAM plugin.
-pub(crate) fn add_routes(ipam: &mut Value, routes: &[Route]) {
-    for Route { destination, gateway, metric } in routes {
-        let mut entry = json!({"dst": destination, "gw": gateway});
-        if let Some(metric) = metric {
-            entry["priority"] = json!(metric);
-        }
-        match ipam["routes"].as_array_mut() {
-            Some(routes) => routes.push(entry),
-            None => ipam["routes"] = json!([entry]),
-        }
-    }
 }
 
 /// The key of `host-local` with the names and addresses of `--aux-address`.

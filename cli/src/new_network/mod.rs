@@ -4,6 +4,7 @@ pub(crate) mod checks;
 pub(crate) mod cluster;
 mod ipam;
 pub(crate) mod options;
+mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +14,12 @@ use std::net::IpAddr;
 
 use cni::{Error, Version};
 use ipnet::IpNet;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::id::network_id;
-pub(crate) use ipam::{AUX_ADDRESSES, add_routes};
+pub(crate) use ipam::AUX_ADDRESSES;
+pub(crate) use routes::{Route, add_routes};
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
 const VERSION: Version = Version::V1_0_0;
@@ -100,14 +101,6 @@ pub(crate) struct NewSubnet {
     pub(crate) gateway: Option<IpAddr>,
     /// First and last address for containers. `None`: all addresses of the subnet.
     pub(crate) range: Option<(IpAddr, IpAddr)>,
-}
-
-/// A route for containers (`--route`).
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct Route {
-    pub(crate) destination: IpNet,
-    pub(crate) gateway: IpAddr,
-    pub(crate) metric: Option<u32>,
 }
 
 /// The description of a new network, with the terms of Docker.

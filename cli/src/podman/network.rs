@@ -53,20 +53,25 @@ pub(crate) struct Network {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(crate) struct PodmanRoute {
     destination: IpNet,
-    /// podman 6 has routes without a gateway, whose packets are dropped.
     gateway: Option<IpAddr>,
+    /// podman 6 has types of routes without a gateway.
+    route_type: Option<String>,
     metric: Option<u32>,
 }
 
 impl PodmanRoute {
-    /// Converts the route. `metric` is podman's default.
-    fn to_route(&self, metric: u32) -> Result<Route, Error> {
-        let Self { destination, gateway, .. } = *self;
-        let Some(gateway) = gateway else {
-            return Err(Error::config(format!("--route {destination}: CNI has no routes without a gateway"))
-                .with_details("leave out the route, and drop the packets on the host"));
-        };
-        Ok(Route { destination, gateway, metric: Some(self.metric.unwrap_or(metric)) })
+    /// Converts the route. `default_metric` is that of podman's own networks.
+    fn to_route(&self, default_metric: u32) -> Result<Route, Error> {
+        let Self { destination, gateway, metric, .. } = *self;
+        if self.route_type.as_deref().is_some_and(|name| Route::TYPES_WITHOUT_GATEWAY.contains(&name)) {
+            return Ok(Route { destination, gateway: None, metric });
+        }
+        if gateway.is_none() {
+            return Err(Error::config(format!("--route {destination}: the route has no gateway")).with_details(
+                format!("name one, or one of these types: {}", Route::TYPES_WITHOUT_GATEWAY.join(", ")),
+            ));
+        }
+        Ok(Route { destination, gateway, metric: metric.or(Some(default_metric)) })
     }
 }
 
@@ -117,12 +122,16 @@ impl Network {
         }
     }
 
-    /// The routes for containers.
+    /// Adds the routes for containers to the network's configuration.
     ///
     /// # Errors
-    /// If a route has no gateway.
-    pub(crate) fn container_routes(&self, driver: Driver) -> Result<Vec<Route>, Error> {
-        self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver))).collect()
+    /// If the network cannot have one of them.
+    pub(crate) fn add_routes(&self, driver: Driver, conflist: &mut Value) -> Result<(), Error> {
+        let routes = self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver)));
+        let mut routes = routes.collect::<Result<Vec<Route>, Error>>()?;
+        // Containers without addresses reach no gateway.
+        routes.retain(|route| route.gateway.is_none() || !conflist["plugins"][0]["ipam"].is_null());
+        add_routes(conflist, &routes)
     }
 }
 
@@ -164,13 +173,11 @@ pub(crate) fn configuration(driver: Driver, network: &Network) -> Result<Value, 
     // Networks of earlier versions have no MTU. They keep that of the kernel.
     mtu::choose(&mut conflist["plugins"][0], &json!(0));
     let ipam = &mut conflist["plugins"][0]["ipam"];
-    if !ipam.is_null() {
-        if is_rootless() && ipam["type"] == "host-local" {
-            // Makes `host-local` save its addresses in a folder that rootless podman can write to.
-            ipam["dataDir"] = json!(state_folder().join("networks"));
-        }
-        add_routes(ipam, &network.container_routes(driver)?);
+    if is_rootless() && ipam.get("type").is_some_and(|kind| kind == "host-local") {
+        // Makes `host-local` save its addresses in a folder that rootless podman can write to.
+        ipam["dataDir"] = json!(state_folder().join("networks"));
     }
+    network.add_routes(driver, &mut conflist)?;
     Ok(conflist)
 }
 

@@ -154,7 +154,7 @@ fn a_used_subnet_is_refused_with_the_name_of_its_user() {
     let _outside = host.outside();
     host.run("ip route add 10.30.0.0/16 via 198.51.100.2");
     host.cnm("network create --subnet 10.7.0.0/24 web");
-    // Our drivers do not support routes without a gateway, but podman's own do.
+    // podman 6 has routes without a gateway.
     let routes = json!([{"destination": "10.31.0.0/16", "route_type": "blackhole"}]);
     let netavark =
         json!({"name": "shop", "driver": "bridge", "subnets": [{"subnet": "10.89.5.0/24"}], "routes": routes});

@@ -8,7 +8,7 @@ use model::{Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, Lo
 
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
-use crate::resources::{self, firewall, ingress_target, shaping, source_routing, tuning, vrf};
+use crate::resources::{self, firewall, ingress_target, shaping, source_routing, tuning, unreachable, vrf};
 use crate::session::{CallState, Session};
 
 /// ADD: adds what the plugin describes to the attachment of `owner`. `previous` is the result of the plugins before it.
@@ -73,7 +73,11 @@ fn delete<C: Chained>(
     for trace in plugin.cleanups(owner) {
         match trace {
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(plugin, owner, Some(known))),
-            Cleanup::Tuning(folder) => tuning::restore(kernel, owner, &folder),
+            Cleanup::Tuning(folder) => {
+                tuning::restore(kernel, owner, &folder);
+                // Ignore errors, like `restore`: they would keep the rest of the chain from being detached.
+                let _ = unreachable::delete_in_sandbox(kernel, owner);
+            }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),
             Cleanup::Dns => failures.add(kernel.dns_server().remove(owner, addresses)),
             Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, owner)),

@@ -128,11 +128,11 @@ impl Owner {
         self.host_link().replacen("veth", "cnm.", 1)
     }
 
-    /// The metric of the host's routes to this attachment (`hostAccess` of macvlan). DEL finds the routes by it.
+    /// The metric of this attachment's routes that are not deleted with its link: the host's (`hostAccess` of macvlan), and
+    /// those of type `unreachable`. DEL finds the routes by it.
     ///
-    /// There are no other routes to the same addresses on that link, so the metric has no effect. It is at least 2^30,
-    /// which the kernel and administrators do not use. With 200 attachments to a network, the probability that two have
-    /// the same is about 1 in 50,000.
+    /// It is at least 2^30, which the kernel and administrators do not use. With 200 attachments to a network, the
+    /// probability that two have the same is about 1 in 50,000.
     #[must_use]
     pub fn route_metric(&self) -> u32 {
         u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRICS

@@ -152,6 +152,9 @@ pub enum Resource {
         /// The route. Its `link` index is filled in when it is sent.
         route: Route,
     },
+    /// A route of the sandbox that refuses packets to a subnet. It has no link, so DEL finds it by its metric
+    /// ([`Owner::route_metric`](crate::Owner::route_metric)).
+    Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),
     /// Static entries of a bridge.

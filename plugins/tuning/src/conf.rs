@@ -2,6 +2,7 @@
 
 use cni::json::{Json, Node};
 use cni::{Command, Error, Request};
+use ipnet::IpNet;
 use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 
@@ -19,6 +20,8 @@ pub struct Tuner {
     /// Paths below `/proc/sys`, and their values.
     pub(crate) sysctls: Vec<(String, String)>,
     pub(crate) attributes: Attributes,
+    /// `unreachable`: subnets to which the container cannot send packets.
+    pub(crate) unreachable: Vec<IpNet>,
     /// `dataDir`.
     pub(crate) folder: String,
 }
@@ -38,7 +41,8 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
         allowlist::check(&list, entries.iter().map(|entry| entry.key))?;
     }
     let sysctls = parse_sysctls(&entries, &request.ifname)?;
-    Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, folder })
+    let unreachable = conf.list("unreachable")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
+    Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, folder })
 }
 
 /// An entry of the object `sysctl`.

@@ -10,7 +10,7 @@ mod sysctl;
 
 use cni::{AddResult, Error, Request};
 pub use conf::Tuner;
-use model::{Adjustment, Chained, Cleanup, Context, Host, Owner, Resource, Tuning};
+use model::{Adjustment, Chained, Cleanup, Context, Host, Owner, Resource, Route, Tuning};
 
 impl Chained for Tuner {
     const TYPE: &'static str = "tuning";
@@ -21,11 +21,14 @@ Keys:
   mac, mtu, promisc, allmulti, txQLen
             attributes of the interface. DEL restores them
   dataDir   folder for the original attributes, /run/cni/tuning by default
-args.cni may have the same keys. mac may also be in CNI_ARGS and runtimeConfig. If it is given more than once, args.cni
-overrides runtimeConfig, which overrides CNI_ARGS, which overrides the key.
+  unreachable
+            list of subnets that get a route of this type in the container. DEL deletes the routes
+args.cni may have the same sysctls and attributes. mac may also be in CNI_ARGS and runtimeConfig. If it is given more
+than once, args.cni overrides runtimeConfig, which overrides CNI_ARGS, which overrides the key.
 If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. The lines are regular expressions
 that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
-    const KEYS: &'static [&'static str] = &["sysctl", "mac", "mtu", "promisc", "allmulti", "txQLen", "dataDir"];
+    const KEYS: &'static [&'static str] =
+        &["sysctl", "mac", "mtu", "promisc", "allmulti", "txQLen", "dataDir", "unreachable"];
     const UNCHAINED: &'static str = "Required prevResult missing";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
@@ -33,7 +36,7 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
-        let Self { sysctls, attributes, folder } = self;
+        let Self { sysctls, attributes, unreachable, folder } = self;
         let mut result = previous;
         let is_changed = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_changed) {
@@ -48,7 +51,11 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             attributes: *attributes,
             folder: folder.clone(),
         };
-        Ok(Adjustment { network: Vec::new(), endpoint: vec![Resource::Tuning(tuning)], result })
+        let routes = unreachable
+            .iter()
+            .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });
+        let endpoint = std::iter::once(Resource::Tuning(tuning)).chain(routes.map(Resource::Unreachable)).collect();
+        Ok(Adjustment { network: Vec::new(), endpoint, result })
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {

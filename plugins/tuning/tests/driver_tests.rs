@@ -21,6 +21,7 @@ impl TestSetup for TuningSetup {
         Case { name: "a sysctl", keys: r#""sysctl": {"net.ipv4.conf.IFNAME.rp_filter": "2"}"#, ..DUAL },
         Case { name: "mac", keys: r#""mac": "02:11:22:33:44:55""#, ..DUAL },
         Case { name: "mtu", keys: r#""mtu": 1400"#, ..DUAL },
+        Case { name: "unreachable subnets", keys: r#""unreachable": ["10.9.0.0/16", "fd00:9::/64"]"#, ..DUAL },
         Case {
             name: "everything",
             keys: r#""mac": "02:11:22:33:44:66", "mtu": 1300, "promisc": true, "allmulti": true, "txQLen": 200,

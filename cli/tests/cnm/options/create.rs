@@ -164,6 +164,35 @@ pub(super) fn route() {
     assert!(one.run("ip route").contains("10.9.0.0/16 via 10.7.0.2 dev eth0 metric 7"));
 }
 
+/// Each network has its own route, so one stays when the container leaves the other.
+pub(super) fn routes_without_gateway() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let one = host.sandbox("one");
+    host.cnm("network create --ipv6 open");
+    host.cnm("network create --route 198.51.100.0/24,blackhole --route 2001:db8:51::/64,prohibit n");
+    host.cnm("network create --route 198.51.100.0/24,unreachable m");
+    host.cnm("connect open one");
+    let assert_reached = |expected: [bool; 2]| {
+        for (address, is_reached) in ["198.51.100.2", "2001:db8:51::2"].into_iter().zip(expected) {
+            if is_reached { one.assert_reaches(address) } else { one.assert_cannot_reach(address) }
+        }
+    };
+    assert_reached([true, true]);
+    assert_eq!(host.cnm_json("connect n one")["routes"], json!([{"dst": "0.0.0.0/0"}]), "the result is valid CNI");
+    assert_reached([false, false]);
+    one.run("ip route del unreachable 198.51.100.0/24");
+    host.assert_refuses("check n one", "route unreachable 198.51.100.0/24 in the sandbox is missing");
+    host.cnm("repair");
+    assert_reached([false, false]);
+    host.cnm("connect m one");
+    host.cnm("disconnect n one");
+    assert_reached([false, true]);
+    host.cnm("disconnect m one");
+    assert_reached([true, true]);
+    host.assert_refuses("network create --route 10.9.0.0/16,blackhole,7 x", "a route without a gateway has no metric");
+}
+
 /// Containers find each other by name, and ask the servers of `--dns` for other names.
 pub(super) fn dns() {
     let host = TestHost::new();

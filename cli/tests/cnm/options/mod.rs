@@ -44,6 +44,7 @@ const CREATE: &[Case] = &[
     (&["--scope"], Works(create::scope)),
     (&["--interface-name", "com.docker.network.bridge.name"], Works(create::interface_name)),
     (&["--route"], Works(create::route)),
+    (&["blackhole", "unreachable", "prohibit"], Works(create::routes_without_gateway)),
     (&["--disable-dns", "--dns"], Works(create::dns)),
     (
         &["--config-from"],

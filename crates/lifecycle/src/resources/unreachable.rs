@@ -2,23 +2,34 @@
 
 use cni::Error;
 use model::errno::ESRCH;
-use model::{Change, Kernel, Netns, Route};
+use model::{Change, Kernel, Netns, Owner, Route};
 
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-pub(super) fn check(session: &mut Session<'_>, route: &Route) -> Result<(), Error> {
+pub(super) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
     let is_wanted = |other: &Route| (other.dst, other.priority) == (route.dst, route.priority);
-    if session.kernel.routes(Netns::Host, 0)?.iter().any(is_wanted) {
+    if session.kernel.routes(netns, 0)?.iter().any(is_wanted) {
         return Ok(());
     }
-    Err(missing(format!("route unreachable {} on the host", route.dst)))
+    Err(missing(format!("route unreachable {} {netns}", route.dst)))
 }
 
-/// Deletes those of a network.
+/// Deletes those of a network on the host.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
-    let routes = kernel.routes(Netns::Host, 0)?;
+    delete(kernel, Netns::Host, |route| route.is_last_resort_of(network))
+}
+
+/// Deletes those of an attachment in its sandbox.
+pub(crate) fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+    if !kernel.has_sandbox() {
+        return Ok(());
+    }
+    delete(kernel, Netns::Sandbox, |route| route.priority == owner.route_metric())
+}
+
+fn delete(kernel: &mut dyn Kernel, netns: Netns, is_selected: impl Fn(&Route) -> bool) -> Result<(), Error> {
     let changes: Vec<Change> =
-        routes.into_iter().filter(|route| route.is_last_resort_of(network)).map(Change::DeleteRoute).collect();
-    apply_all(kernel, Netns::Host, &changes, &[ESRCH])
+        kernel.routes(netns, 0)?.into_iter().filter(is_selected).map(Change::DeleteRoute).collect();
+    apply_all(kernel, netns, &changes, &[ESRCH])
 }

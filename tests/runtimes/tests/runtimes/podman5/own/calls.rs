@@ -76,18 +76,31 @@ fn a_second_setup_fails_and_changes_nothing() {
 fn errors_have_netavarks_format() {
     let (host, _sandbox) = prepare();
     assert!(call(&host, "info", "").text().contains("\"api_version\":\"1.0.0\""));
-    // podman 6: `--route 10.1.0.0/16,blackhole`.
-    let routes = json!([{"destination": "10.1.0.0/16", "route_type": "blackhole"}]);
-    let with_blackhole = json!({"name": "web", "id": "0123", "driver": "cnm-bridge", "routes": routes}).to_string();
+    let routes = json!([{"destination": "10.1.0.0/16", "route_type": "throw"}]);
+    let with_route = json!({"name": "web", "id": "0123", "driver": "cnm-bridge", "routes": routes}).to_string();
     for (command, input, expected) in [
         ("create", "{", "the request on stdin is not that of netavark 1"),
-        ("create", &with_blackhole, "--route 10.1.0.0/16: CNI has no routes without a gateway"),
+        ("create", &with_route, "--route 10.1.0.0/16: the route has no gateway"),
         ("setup /run/netns/missing", &request(), "there is no network namespace at /run/netns/missing"),
         ("setup /run/netns/one", "{}", "missing field"),
         ("", "", "this program is a network driver, which podman executes"),
     ] {
         let message = error(&call(&host, command, input));
         assert!(message.contains(expected), "{command}: {message}");
+    }
+}
+
+/// podman 6: `--route 10.1.0.0/16,blackhole`.
+#[test]
+fn a_route_without_a_gateway_is_created_and_deleted() {
+    let (host, sandbox) = prepare();
+    let mut input: Value = serde_json::from_str(&request()).expect("a JSON document");
+    input["network"]["routes"] = json!([{"destination": "10.1.0.0/16", "route_type": "blackhole"}]);
+    let created = call(&host, "create", &input["network"].to_string()).expect_success();
+    input["network"] = serde_json::from_str(&created).expect("a JSON document");
+    for (command, has_route) in [("setup", true), ("teardown", false)] {
+        let _ = call(&host, &format!("{command} {}", sandbox.path()), &input.to_string()).expect_success();
+        assert_eq!(sandbox.run("ip route show table all").contains("unreachable 10.1.0.0/16"), has_route, "{command}");
     }
 }
 
