@@ -49,7 +49,8 @@ fn is_internal(network: &Network) -> bool {
     Node::root(&network.plugins[0].conf).flag("internal").unwrap_or_default()
 }
 
-fn has_family(network: &Network, v6: bool) -> bool {
+/// Whether containers get IPv6 (`v6`) or IPv4 addresses.
+pub(crate) fn has_family(network: &Network, v6: bool) -> bool {
     network.subnets().iter().any(|subnet| subnet.contains(':') == v6)
 }
 

@@ -8,10 +8,16 @@ use clap_complete::ArgValueCandidates;
 use model::Mac;
 
 use super::candidates;
-use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_key_value, parse_mac, unsupported};
+use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_csv_options, parse_mac, unsupported};
 use crate::cache::Object;
 
-pub(super) const CONNECT_EXAMPLES: &str = "\
+pub(super) const CONNECT_HELP: &str = "\
+Options of the interface (--driver-opt):
+  com.docker.network.endpoint.ifname        its name
+  com.docker.network.endpoint.macaddress    its MAC address
+  com.docker.network.endpoint.sysctls       like net.ipv4.conf.IFNAME.log_martians=1, with commas
+                                            between several
+
 Examples:
   cnm sandbox create web && cnm connect bridge web
   cnm connect bridge web --ifname eth1 --args 'IP=10.90.0.9;IgnoreUnknown=1'
@@ -64,10 +70,9 @@ pub(crate) struct ConnectArguments {
     /// Which network of the container is its gateway: the one with the highest number. Default: 0, and of equal ones the first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub(crate) gw_priority: Option<i32>,
-    /// Sysctls of the interface (com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.KEY=VALUE), or its name
-    /// (com.docker.network.endpoint.ifname=NAME). Can be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
-    pub(crate) driver_opt: Vec<(String, String)>,
+    /// Option of the interface, see below. Can be repeated, or have commas between several
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_csv_options)]
+    pub(crate) driver_opt: Vec<KeyValues>,
     #[command(flatten)]
     unsupported: UnsupportedOptions,
 }

@@ -24,6 +24,7 @@ use clap_complete::{ArgValueCandidates, Shell};
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
 pub(crate) use maintenance::{Keep, PruneArguments, RemoveArguments, RepairArguments};
+pub(crate) use parsers::parse_mac;
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -130,7 +131,7 @@ pub(crate) enum NetworkCommand {
     /// Connect a container to a network
     ///
     /// If the command fails or is interrupted, it removes everything that it has created.
-    #[command(alias = "add", after_help = attachment::CONNECT_EXAMPLES)]
+    #[command(alias = "add", after_help = attachment::CONNECT_HELP)]
     Connect(ConnectArguments),
     /// Disconnect a container from a network
     ///

@@ -10,7 +10,7 @@ use crate::cache::Object;
 use crate::new_network::{Driver, Route};
 use crate::runtime::Runtime;
 
-/// The keys and values of `--args`. clap would treat a plain `Vec` as an option that can be repeated.
+/// The keys and values in one argument. clap would treat a plain `Vec` as an option that can be repeated.
 pub(crate) type KeyValues = Vec<(String, String)>;
 
 /// Parses `KEY=VALUE;KEY=VALUE`. A semicolon at the end is ignored.
@@ -31,7 +31,7 @@ pub(super) fn parse_capabilities(text: &str) -> Result<Object, String> {
 }
 
 /// Parses a MAC address that an interface can have.
-pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
+pub(crate) fn parse_mac(text: &str) -> Result<Mac, String> {
     match text.parse() {
         Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
         Ok(_) => Err("an interface cannot have a multicast address: the first byte must be even, like 02".into()),
@@ -81,6 +81,17 @@ pub(super) fn parse_aux_address(text: &str) -> Result<(String, IpAddr), String> 
 pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     if key.is_empty() { Err("expected KEY=VALUE".into()) } else { Ok((key.to_owned(), value.to_owned())) }
+}
+
+/// Parses `KEY=VALUE,KEY=VALUE` as a line of CSV, like Docker: commas between double quotes belong to the value.
+pub(super) fn parse_csv_options(text: &str) -> Result<KeyValues, String> {
+    let mut is_quoted = false;
+    let is_separator = |letter: char| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    };
+    let options = text.split(is_separator).map(|field| parse_key_value(field.replace('"', "").trim())).collect();
+    if is_quoted { Err("a double quote is missing".into()) } else { options }
 }
 
 /// Parses a range of addresses: `10.7.0.128/25` or `10.7.0.20-10.7.0.99`.

@@ -32,7 +32,7 @@ use crate::unknown_keys;
 /// # Errors
 /// Any failure. Then everything that was done is undone.
 pub(crate) fn connect(runtime: &Runtime, arguments: &ConnectArguments, style: Style) -> Result<Output, Error> {
-    let options = DriverOptions::parse(&arguments.driver_opt)?;
+    let options = DriverOptions::parse(&arguments.driver_opt.concat())?;
     let mut arguments = arguments.clone();
     arguments.attachment.ifname = arguments.attachment.ifname.or_else(|| options.ifname.clone());
     arguments.mac_address = arguments.mac_address.or(options.mac);

@@ -4,8 +4,9 @@ use cni::Error;
 use model::Mac;
 use serde_json::{Map, Value, json};
 
-use crate::arguments::ConnectArguments;
+use crate::arguments::{ConnectArguments, parse_mac};
 use crate::configuration::Network;
+use crate::docker::has_family;
 use crate::misspelling::most_similar;
 use crate::runtime::Runtime;
 
@@ -31,20 +32,20 @@ impl DriverOptions {
     pub(super) fn parse(options: &[(String, String)]) -> Result<Self, Error> {
         let mut parsed = Self::default();
         for (name, value) in options {
-            let invalid = |expected: &str| Error::config(format!("--driver-opt {name}={value}: expected {expected}"));
+            let invalid = |why: &str| Error::config(format!("--driver-opt {name}={value}: {why}"));
             match name.as_str() {
                 IFNAME => parsed.ifname = Some(value.clone()),
-                MAC => parsed.mac = Some(value.parse().map_err(|_| invalid("a MAC address like 02:00:00:00:00:07"))?),
+                MAC => parsed.mac = Some(parse_mac(value).map_err(|why| invalid(&why))?),
                 SYSCTLS => {
                     for entry in value.split(',') {
-                        let Some((sysctl, value)) = entry.split_once('=') else {
-                            return Err(invalid(
-                                "sysctls like net.ipv4.conf.IFNAME.log_martians=1, with commas between them",
-                            ));
-                        };
-                        parsed.sysctls.insert(sysctl.to_owned(), json!(value));
+                        let expected =
+                            "expected sysctls like net.ipv4.conf.IFNAME.log_martians=1, with commas between them";
+                        let (sysctl, value) = entry.split_once('=').ok_or_else(|| invalid(expected))?;
+                        parsed.add_sysctl(sysctl, value);
                     }
                 }
+                // Without quotes, each sysctl after the first one looks like an option.
+                _ if name.starts_with("net.") && !parsed.sysctls.is_empty() => parsed.add_sysctl(name, value),
                 _ => {
                     let known = [IFNAME, MAC, SYSCTLS];
                     let advice = match most_similar(name, &known) {
@@ -56,6 +57,27 @@ impl DriverOptions {
             }
         }
         Ok(parsed)
+    }
+
+    fn add_sysctl(&mut self, name: &str, value: &str) {
+        // Docker accepts both spellings.
+        self.sysctls.insert(name.replace(".ifname.", ".IFNAME."), json!(value));
+    }
+
+    /// Checks that no sysctl deletes the container's IPv6 addresses of the network.
+    fn check_ipv6(&self, network: &Network) -> Result<(), Error> {
+        let disables_ipv6 = |(name, value): &(&String, &Value)| {
+            let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
+            matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
+        };
+        match self.sysctls.iter().find(disables_ipv6).filter(|_| has_family(network, true)) {
+            None => Ok(()),
+            Some((name, _)) => Err(Error::config(format!(
+                "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",
+                network.name
+            ))
+            .with_details("leave it out, or use a network without IPv6")),
+        }
     }
 
     /// The network with these options and the priority of its gateway for this container.
@@ -71,6 +93,7 @@ impl DriverOptions {
         if self.sysctls.is_empty() && arguments.gw_priority.is_none() {
             return Ok(network);
         }
+        self.check_ipv6(&network)?;
         let mut conflist: Value =
             serde_json::from_slice(&network.bytes).map_err(|error| Error::internal(error.to_string()))?;
         if !self.sysctls.is_empty() {
@@ -130,6 +153,7 @@ mod tests {
         for (option, expected) in [
             ((SYSCTLS, "x"), "endpoint.sysctls=x: expected sysctls like net.ipv4.conf.IFNAME"),
             ((MAC, "x"), "endpoint.macaddress=x: expected a MAC address"),
+            ((MAC, "01:00:00:00:00:01"), "an interface cannot have a multicast address"),
             (("com.docker.network.endpoint.sysctl", "x"), "did you mean com.docker.network.endpoint.sysctls?"),
             (("x", "y"), "there is no option x; the options are com.docker.network.endpoint.ifname, "),
         ] {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::create::addresses as addresses_of;
-use crate::test_host::{TestHost, has_link};
+use crate::test_host::TestHost;
 
 pub(super) fn addresses() {
     let host = TestHost::new();
@@ -28,20 +28,43 @@ pub(super) fn alias() {
 }
 
 pub(super) fn driver_options() {
+    const OPTION: &str = "com.docker.network.endpoint";
     let host = TestHost::new();
     let one = host.sandbox("one");
-    host.cnm("network create n");
-    host.cnm(
-        "connect n one --driver-opt com.docker.network.endpoint.ifname=net7 --driver-opt \
-         com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.log_martians=1,net.ipv4.conf.IFNAME.rp_filter=2",
-    );
-    assert!(has_link(&one, "net7"));
-    for (sysctl, value) in [("log_martians", "1"), ("rp_filter", "2")] {
-        assert_eq!(one.read_file(&format!("/proc/sys/net/ipv4/conf/net7/{sysctl}")).unwrap().trim(), value);
+    host.cnm("network create --ipv6 n");
+    let sysctls = format!("{OPTION}.sysctls=net.ipv4.conf.IFNAME.log_martians=1,net.ipv4.conf.ifname.rp_filter=2");
+    let (name, mac) = (format!("{OPTION}.ifname=net7"), format!("{OPTION}.macaddress=02:00:00:00:00:07"));
+    for options in [format!("{name} --driver-opt {mac} --driver-opt {sysctls}"), format!("{name},\"{sysctls}\",{mac}")]
+    {
+        host.cnm(&format!("connect n one --driver-opt {options}"));
+        assert!(one.run("ip link show net7").contains("02:00:00:00:00:07"));
+        for (sysctl, value) in [("log_martians", "1"), ("rp_filter", "2")] {
+            assert_eq!(one.read_file(&format!("/proc/sys/net/ipv4/conf/net7/{sysctl}")).unwrap().trim(), value);
+        }
+        host.cnm("check n one");
+        host.cnm("disconnect n one");
     }
-    host.cnm("check n one");
-    host.cnm("disconnect n one");
-    assert!(host.cnm_error("connect n one --driver-opt x=y").contains("there is no option x"));
+    let without_ipv6 = format!("--driver-opt {OPTION}.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1");
+    for (options, error) in [
+        ("--driver-opt x=y".into(), "there is no option x"),
+        (format!("--driver-opt \"{sysctls}"), "a double quote is missing"),
+        (format!("--driver-opt {OPTION}.macaddress=01:00:00:00:00:01"), "cannot have a multicast address"),
+        (
+            "--args MAC=01:00:00:00:00:01;IgnoreUnknown=1".into(),
+            "it must be unicast (an even first byte) and not all zero\n",
+        ),
+        (without_ipv6.clone(), "use a network without IPv6"),
+    ] {
+        host.assert_refuses(&format!("connect n one {options}"), error);
+    }
+    host.cnm("network create m");
+    host.cnm(&format!("connect m one {without_ipv6}"));
+    host.cnm("check m one");
+    let help = host.cnm("connect --help");
+    assert!(
+        ["ifname", "macaddress", "sysctls"].iter().all(|name| help.contains(&format!("{OPTION}.{name}"))),
+        "{help}"
+    );
 }
 
 /// The network with the highest priority is the gateway, whenever it was connected.
