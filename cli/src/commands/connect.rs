@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::arguments::{AttachmentArguments, ConnectArguments, DisconnectArguments};
 use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::endpoint_options::DriverOptions;
-use crate::commands::gateway_order::order_gateways;
+use crate::commands::gateway_order::GatewayOrder;
 use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::host_ports::check_host_ports;
 use crate::commands::refused_packets::check_forwarding;
@@ -64,8 +64,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: &ConnectArguments, style: St
         check_host_ports(mappings, default_host_ip(&network))?;
     }
     let result = attach(runtime, &network, &attachment, has_interface)?;
-    let of_sandbox = attachments.iter().filter(|other| request.sandbox.is_at(&other.netns) && other.ifname != ifname);
-    order_gateways(&request.sandbox, &of_sandbox.chain([&attachment]).collect::<Vec<_>>()).or_else(|error| {
+    GatewayOrder::of(&attachment, &attachments).map_or(Ok(()), |order| order.apply()).or_else(|error| {
         detach(runtime, &attachment)?;
         Err(error)
     })?;
@@ -281,13 +280,20 @@ pub(crate) fn disconnect(
 pub(crate) fn check(runtime: &Runtime, arguments: &AttachmentArguments, style: Style) -> Result<Output, Error> {
     let request = Request::new(runtime, arguments)?;
     let (network, sandbox) = (&request.network, &arguments.sandbox);
-    let Some(attachment) = request.find_attachment(&runtime.attachments()?, "check")? else {
+    let attachments = runtime.attachments()?;
+    let Some(attachment) = request.find_attachment(&attachments, "check")? else {
         let ifname = arguments.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
         let command = format!("cnm connect {network} {sandbox} --ifname {ifname}");
         return Err(request.not_connected(ifname).with_details(format!("connect it with `{command}`")));
     };
     let connected_to = network_of(runtime, &attachment)?;
     let is_checked = PluginChain::new(runtime, &connected_to, &attachment)?.check()?;
+    if is_checked
+        && let Some(order) = GatewayOrder::of(&attachment, &attachments)
+        && let Some(difference) = order.find_difference()?
+    {
+        return Err(difference.with_details("`cnm repair` restores the order"));
+    }
     check_forwarding(&connected_to)?;
     check_host_addresses(&connected_to)?;
     let ifname = &attachment.ifname;

@@ -8,6 +8,7 @@ use crate::arguments::{ConnectArguments, parse_mac};
 use crate::configuration::Network;
 use crate::docker::has_family;
 use crate::misspelling::most_similar;
+use crate::privileges::quote;
 use crate::runtime::Runtime;
 
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
@@ -98,6 +99,7 @@ impl DriverOptions {
             serde_json::from_slice(&network.bytes).map_err(|error| Error::internal(error.to_string()))?;
         if !self.sysctls.is_empty() {
             add_sysctls(&mut conflist["plugins"], &self.sysctls);
+            conflist["args"][ENDPOINT_SYSCTLS] = json!(self.sysctls);
         }
         if let Some(priority) = arguments.gw_priority {
             conflist["args"][GATEWAY_PRIORITY] = json!(priority);
@@ -120,11 +122,23 @@ fn add_sysctls(plugins: &mut Value, sysctls: &Map<String, Value>) {
 
 /// Where the configuration of an attachment has the value of `--gw-priority`.
 const GATEWAY_PRIORITY: &str = "gateway_priority";
+/// Where the configuration of an attachment has the sysctls of `--driver-opt`. Those of `tuning` include the network's.
+const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 
 /// The value of `--gw-priority` in the saved configuration of an attachment. Without one, it is 0.
 pub(super) fn gateway_priority(config: &[u8]) -> i64 {
     let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
     conflist["args"][GATEWAY_PRIORITY].as_i64().unwrap_or_default()
+}
+
+/// The options of `cnm connect` that are in the saved configuration of an attachment, each after a space.
+pub(super) fn saved_options(config: &[u8]) -> String {
+    let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
+    let priority = conflist["args"][GATEWAY_PRIORITY].as_i64().map(|priority| format!(" --gw-priority {priority}"));
+    let sysctls = conflist["args"][ENDPOINT_SYSCTLS].as_object().into_iter().flatten().map(|(name, value)| {
+        format!(" --driver-opt {}", quote(&format!("{SYSCTLS}={name}={}", value.as_str().unwrap_or_default())))
+    });
+    priority.into_iter().chain(sysctls).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ mod cleaning;
 pub(crate) mod connect;
 pub(crate) mod create;
 mod endpoint_options;
-mod gateway_order;
+pub(crate) mod gateway_order;
 pub(crate) mod graph;
 mod host_addresses;
 mod host_ports;

@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::RepairArguments;
 use crate::cache::{Attachment, NetnsState};
+use crate::commands::endpoint_options::saved_options;
+use crate::commands::gateway_order::GatewayOrder;
 use crate::commands::ingress;
 use crate::container;
 use crate::docker::endpoint_json;
@@ -33,7 +35,8 @@ enum Outcome {
 /// # Errors
 /// If an attachment cannot be repaired. The others are repaired nevertheless, and the text lists all of them.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
-    let mut attachments = runtime.attachments()?;
+    let all = runtime.attachments()?;
+    let mut attachments = all.clone();
     if let Some(network) = &arguments.network {
         let name = runtime.network_name(network);
         attachments.retain(|attachment| attachment.network == name);
@@ -48,7 +51,7 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     let outcomes: Vec<(Attachment, Outcome)> = attachments
         .into_iter()
         .map(|attachment| {
-            let outcome = repair_attachment(runtime, &attachment, arguments.dry_run);
+            let outcome = repair_attachment(runtime, &attachment, &all, arguments.dry_run);
             (attachment, outcome.unwrap_or_else(Outcome::Failed))
         })
         .collect();
@@ -72,13 +75,19 @@ fn join_ingress_networks(runtime: &Runtime, arguments: &RepairArguments) -> Resu
     ingress::join_all(runtime, |network| name.as_ref().is_none_or(|name| network.name == *name))
 }
 
-fn repair_attachment(runtime: &Runtime, attachment: &Attachment, dry_run: bool) -> Result<Outcome, Error> {
+/// Repairs one of `all` attachments of the host.
+fn repair_attachment(
+    runtime: &Runtime,
+    attachment: &Attachment,
+    all: &[Attachment],
+    dry_run: bool,
+) -> Result<Outcome, Error> {
     let lock = lock(&attachment.netns)?;
     let Some(current) = runtime.cache.read_again(attachment) else { return Ok(Outcome::Disconnected) };
     if current != *attachment {
         // The container was connected again since the attachments were read, perhaps with other addresses.
         drop(lock);
-        return repair_attachment(runtime, &current, dry_run);
+        return repair_attachment(runtime, &current, all, dry_run);
     }
     if attachment.netns_state() == NetnsState::Deleted {
         return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted"));
@@ -93,11 +102,20 @@ fn repair_attachment(runtime: &Runtime, attachment: &Attachment, dry_run: bool) 
         }
         return Ok(Outcome::Disconnected);
     }
-    Ok(match found? {
-        None => Outcome::NotChecked,
-        Some(differences) if differences.is_empty() => Outcome::Intact,
-        Some(differences) => Outcome::Repaired(differences),
-    })
+    let Some(mut differences) = found? else { return Ok(Outcome::NotChecked) };
+    // Reading all attachments again takes long, so it is done only for sandboxes with priorities.
+    if GatewayOrder::of(attachment, all).is_some()
+        && let Some(order) = GatewayOrder::of(attachment, &runtime.attachments()?)
+    {
+        if differences.is_empty() {
+            differences.extend(order.find_difference()?);
+        }
+        // The plugins put a restored default route behind all others.
+        if !dry_run && !differences.is_empty() {
+            order.apply()?;
+        }
+    }
+    Ok(if differences.is_empty() { Outcome::Intact } else { Outcome::Repaired(differences) })
 }
 
 /// Says what to do if an attachment cannot be repaired.
@@ -117,7 +135,7 @@ fn advice(attachment: &Attachment) -> String {
     if !capabilities.is_empty() {
         command.push_str(&format!(" --cap {}", quote(&json!(capabilities).to_string())));
     }
-    format!("connect it again: {command}")
+    format!("connect it again: {command}{}", saved_options(&attachment.config))
 }
 
 /// One line for each attachment that is not intact, followed by the reasons, and a summary.

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::messages::{Request, status};
 use super::rootless::check_driver;
 use crate::cache::{Attachment, Object, attached_to};
+use crate::commands::gateway_order::GatewayOrder;
 use crate::configuration::Network;
 use crate::container::POD_NAME;
 use crate::new_network::Driver;
@@ -30,19 +31,22 @@ pub(super) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let Attachment { network: name, ifname, .. } = &attachment;
     let network = Network::from_saved(&attachment.config, &runtime.configurations)?;
     let locks = (lock_network(name, LockMode::Shared)?, lock(netns)?);
+    let attachments = runtime.attachments()?;
     if Sandbox::from_argument(netns)?.has_interface(ifname)? {
         let msg = format!("the container {} already has an interface {ifname}", request.container_name);
         return Err(Error::new(Code::InvalidEnvironment, msg));
     }
-    if let Some(earlier) = find_saved(runtime, &attachment)? {
+    if let Some(earlier) = find_saved(&attachments, &attachment) {
         // The container was not disconnected before, for example because the host has crashed.
-        detach(runtime, &earlier)?;
+        detach(runtime, earlier)?;
     }
     // If the host crashes before the result is saved, `cnm prune` finds the attachment by this file.
     runtime.cache.write(&attachment)?;
     let connected = attach(runtime, &network, &attachment, false).and_then(|result| {
         let result = parse_result(&result, network.known_version()?)?;
         host_name.map_or(Ok(()), |name| name_host_interface(&attachment, &result, name))?;
+        // `cnm connect --gw-priority` may have chosen the gateway.
+        GatewayOrder::of(&attachment, &attachments).map_or(Ok(()), |order| order.apply())?;
         status(&result, ifname)
     });
     if connected.is_err() {
@@ -91,7 +95,7 @@ fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) 
 pub(super) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     let requested = attachment(driver, netns, request)?;
     let lock = lock(netns)?;
-    detach(runtime, &find_saved(runtime, &requested)?.unwrap_or_else(|| requested.clone()))?;
+    detach(runtime, find_saved(&runtime.attachments()?, &requested).unwrap_or(&requested))?;
     drop(lock);
     delete_unused_links(runtime, &requested.network)
 }
@@ -108,11 +112,11 @@ fn delete_unused_links(runtime: &Runtime, network: &str) -> Result<(), Error> {
 }
 
 /// The saved attachment of the same interface to the same network.
-fn find_saved(runtime: &Runtime, wanted: &Attachment) -> Result<Option<Attachment>, Error> {
-    let is_wanted = |other: &Attachment| {
+fn find_saved<'a>(attachments: &'a [Attachment], wanted: &Attachment) -> Option<&'a Attachment> {
+    let is_wanted = |other: &&Attachment| {
         (&other.network, &other.container_id, &other.ifname) == (&wanted.network, &wanted.container_id, &wanted.ifname)
     };
-    Ok(runtime.attachments()?.into_iter().find(is_wanted))
+    attachments.iter().find(is_wanted)
 }
 
 /// Converts a request to an attachment with the CNI configuration of its network.

@@ -107,3 +107,30 @@ pub(super) fn gateway_priority() {
     let _web = one.echo_on(80);
     assert!(outside.query_tcp("198.51.100.1:8080").is_some(), "a port answers also if its network is not the gateway");
 }
+
+#[test]
+fn repair_keeps_the_gateway_with_the_highest_priority() {
+    let host = TestHost::new();
+    let one = host.sandbox("one");
+    host.cnm("network create --subnet 10.7.1.0/24 n");
+    host.cnm("network create --subnet 10.7.2.0/24 mail");
+    host.cnm("connect n one");
+    let options = "--gw-priority 5 --driver-opt com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.rp_filter=2";
+    host.cnm(&format!("connect mail one {options}"));
+    let gateway = || one.json("ip -j route get 198.51.100.9")[0]["gateway"].clone();
+    one.run("ip link set eth1 down");
+    host.cnm("repair");
+    assert_eq!(gateway(), "10.7.2.1");
+
+    one.ip_batch(&["route del default dev eth0", "route add default via 10.7.1.1"]);
+    let difference = "the default route of n is before that of mail";
+    host.assert_refuses("check mail one", difference);
+    assert!(host.cnm("repair --dry-run").contains(difference));
+    assert_eq!(gateway(), "10.7.1.1");
+    assert!(host.cnm("repair mail").contains(difference));
+    assert_eq!(gateway(), "10.7.2.1");
+    assert_eq!(host.cnm("repair"), "2 connections are intact\n");
+
+    one.run("ip link del eth1");
+    host.assert_refuses("repair", options);
+}
