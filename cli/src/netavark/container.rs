@@ -32,9 +32,10 @@ pub(super) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let network = Network::from_saved(&attachment.config, &runtime.configurations)?;
     let locks = (lock_network(name, LockMode::Shared)?, lock(netns)?);
     let attachments = runtime.attachments()?;
-    if Sandbox::from_argument(netns)?.has_interface(ifname)? {
-        let msg = format!("the container {} already has an interface {ifname}", request.container_name);
-        return Err(Error::new(Code::InvalidEnvironment, msg));
+    let sandbox = Sandbox::from_argument(netns)?;
+    if sandbox.has_interface(ifname)? {
+        let holder = attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
+        return Err(interface_exists(request, holder.filter(|other| other.network != *name)));
     }
     if let Some(earlier) = find_saved(&attachments, &attachment) {
         // The container was not disconnected before, for example because the host has crashed.
@@ -56,6 +57,22 @@ pub(super) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, name);
     }
     connected
+}
+
+/// The error if podman has chosen the name of an interface that exists. `holder` is its attachment to another network.
+fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
+    let (container, ifname) = (&request.container_name, &request.network_options.interface_name);
+    let advice = match holder {
+        // podman keeps the network of a failed `podman network connect` in its list.
+        Some(Attachment { network, .. }) => format!(
+            "podman does not know the interfaces of `cnm connect`; give it another name, then try again: podman network \
+             disconnect {} {container} && cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
+            request.network.name
+        ),
+        None => "rename or delete it, or restart the container".to_owned(),
+    };
+    Error::new(Code::InvalidEnvironment, format!("the container {container} already has an interface {ifname}"))
+        .with_details(advice)
 }
 
 /// The option `host_interface_name` of a container on this network.

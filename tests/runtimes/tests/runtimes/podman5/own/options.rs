@@ -49,3 +49,27 @@ fn options_of_podmans_own_drivers_work() {
     podman.remove_container("four");
     assert!(podman.has_link("br-lan"), "it stays");
 }
+
+/// podman chooses the first name that none of its own networks has.
+#[test]
+fn podman_connects_a_container_after_cnm() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    for (number, name) in ["web", "mail", "db"].into_iter().enumerate() {
+        podman.command(&format!("network create -d cnm-bridge --subnet 10.89.{number}.0/24 {name}"));
+    }
+    let one = podman.run_container("one", "--network web");
+    let cnm = |line: &str| podman.run(&format!("{} {line}", podman.plugins().program("cnm").display()));
+    cnm("connect mail one");
+    let error = podman.try_command("network connect db one").error_text();
+    let advice = "podman network disconnect db one && cnm disconnect mail one && cnm connect mail one --ifname net1";
+    assert!(error.contains(advice), "{error}");
+    podman.command("network disconnect db one");
+    cnm("disconnect mail one");
+    cnm("connect mail one --ifname net1 --gw-priority 1");
+    podman.command("network connect db one");
+    one.assert_reaches("10.89.2.1");
+    assert_eq!(one.json("ip -j route get 198.51.100.9")[0]["gateway"], "10.89.1.1");
+    cnm("disconnect mail one");
+    drop(one);
+    podman.remove_container("one");
+}
