@@ -73,3 +73,22 @@ fn podman_connects_a_container_after_cnm() {
     drop(one);
     podman.remove_container("one");
 }
+
+/// What docs/options.md says about `host_binding_ipv4`.
+#[test]
+fn ports_are_published_at_the_address_of_the_network() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    let outside = podman.outside();
+    podman.command("network create -d cnm-bridge -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 admin");
+    podman.command("network create -d cnm-bridge web");
+    let one = podman.run_container("one", "--network admin -p 8080:80 -p 0.0.0.0:8081:80 -p 198.51.100.1:8082:80");
+    let server = one.echo_on(80);
+    assert!(podman.query_tcp("127.0.0.1:8080").is_some());
+    let answers = || [8080, 8081, 8082].map(|port| outside.query_tcp(("198.51.100.1", port)).is_some());
+    assert_eq!(answers(), [false, false, true]);
+    assert!(podman.command("port one").contains("0.0.0.0:8080"));
+    podman.command("network connect web one");
+    assert_eq!(answers(), [true, true, true], "the other network publishes them everywhere");
+    drop((server, one));
+    podman.remove_container("one");
+}

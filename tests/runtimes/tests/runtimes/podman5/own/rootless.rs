@@ -25,6 +25,20 @@ fn a_bridge_network_works_without_root() {
     podman.command("rm --force --time 0 one");
 }
 
+/// The process that forwards the ports does not pass the rules of the network.
+#[test]
+fn host_binding_has_no_effect() {
+    let podman = RootlessPodman::new();
+    let outside = podman.outside();
+    podman.command("network create -d cnm-bridge -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 web");
+    podman.command("run -d --name one --network web -p 8080:80 local/busybox /bin/busybox httpd -f -p 80 -h /etc");
+    eventually("the published port answers", || {
+        let answer = outside.try_run("busybox wget -q -O - http://198.51.100.1:8080/hosts");
+        if answer.text().contains("localhost") { Ok(()) } else { Err(answer.error_text()) }
+    });
+    podman.command("rm --force --time 0 one");
+}
+
 /// With the kernel's default of 1500, transfers take ten times as long.
 #[test]
 fn a_new_network_has_the_mtu_of_the_way_out() {
