@@ -154,6 +154,18 @@ fn add_settings(
         network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|accepted| accepted == capability))
     };
     let Attachment { args, capabilities, .. } = attachment;
+    for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
+        let advice = if capability == "portMappings" {
+            "to publish ports, use a network with the plugin portmap, as `cnm network create NAME` creates it"
+                .to_owned()
+        } else {
+            format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
+        };
+        eprintln!(
+            "warning: --cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
+            network.name
+        );
+    }
     let mut add_argument = |key: &str, value: &str| {
         // Without IgnoreUnknown, plugins that do not know the key fail.
         for (key, value) in [(key, value), ("IgnoreUnknown", "1")] {
