@@ -9,9 +9,9 @@ use ipnet::IpNet;
 
 use super::candidates;
 use super::parsers::{
-    IpRange, parse_aux_address, parse_driver, parse_ipam_driver, parse_key_value, parse_range, parse_route,
-    parse_scope, parse_subnet, unsupported,
+    IpRange, parse_aux_address, parse_key_value, parse_range, parse_route, parse_scope, parse_subnet, unsupported,
 };
+use crate::new_network::driver_names::{parse_driver, parse_ipam_driver};
 use crate::new_network::{Driver, Route};
 
 pub(super) const CREATE_HELP: &str = "\

@@ -7,8 +7,7 @@ use ipnet::IpNet;
 use model::Mac;
 
 use crate::cache::Object;
-use crate::new_network::{Driver, Route};
-use crate::runtime::Runtime;
+use crate::new_network::Route;
 
 /// The keys and values in one argument. clap would treat a plain `Vec` as an option that can be repeated.
 pub(crate) type KeyValues = Vec<(String, String)>;
@@ -46,30 +45,6 @@ pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
 
 /// First and last address of an IP range.
 pub(crate) type IpRange = (IpAddr, IpAddr);
-
-/// Parses the name of a network driver: one of Docker's, or an installed CNI plugin.
-pub(super) fn parse_driver(text: &str) -> Result<Driver, String> {
-    if let Some(driver) = Driver::ALL.into_iter().find(|driver| driver.name() == text) {
-        return Ok(driver);
-    }
-    match text {
-        "host" | "none" | "null" => {
-            Err("the networks host and none already exist; connect containers to them".to_owned())
-        }
-        // The name lives as long as the process, which has only one.
-        _ if Runtime::from_environment().has_plugin(text) => Ok(Driver::Plugin(text.to_owned().leak())),
-        _ => Err(format!("expected {}, or a CNI plugin that is installed", Driver::ALL.map(Driver::name).join(", "))),
-    }
-}
-
-/// Parses the name of an IPAM driver: an installed plugin. `host-local` is podman's name of the default one.
-pub(super) fn parse_ipam_driver(text: &str) -> Result<String, String> {
-    match text {
-        "default" | "host-local" | "none" | "dhcp" => Ok(text.to_owned()),
-        _ if Runtime::from_environment().has_plugin(text) => Ok(text.to_owned()),
-        _ => Err("expected default, dhcp or none, or an IPAM plugin that is installed".into()),
-    }
-}
 
 /// Parses the name and the address of `--aux-address`.
 pub(super) fn parse_aux_address(text: &str) -> Result<(String, IpAddr), String> {

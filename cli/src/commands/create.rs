@@ -17,7 +17,6 @@ use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
 use crate::settings::Settings;
-use crate::unknown_keys;
 
 /// The name of `docker run --network` for the default network.
 const PREDEFINED: &str = "default";
@@ -79,10 +78,6 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
     new_file::check_order(&runtime.configurations, &file)?;
     let network = Network::from_saved(conflist.to_string().as_bytes(), &runtime.configurations)?;
     check_bridge(&network, &networks)?;
-    if !arguments.ipam_opt.is_empty() || matches!(driver, Driver::Plugin(_)) {
-        // These keys are not in the table of options, so a misspelt one has not been found yet.
-        unknown_keys::warn(runtime, &network);
-    }
     match check_plugins(runtime, &network) {
         Err(error) if is_invalid_configuration(&error) => return Err(error),
         Err(error) if error.code == Code::LimitedConnectivity => {

@@ -88,8 +88,8 @@ pub(crate) fn complete_subnets(
     networks: &[Network],
 ) -> Result<Vec<NewSubnet>, Error> {
     let mut used = subnets::of_networks(networks, &runtime.configurations);
-    // The subnet of a macvlan or ipvlan network is usually that of the host's own network.
-    if driver.has_bridge() {
+    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the host's LAN.
+    if driver.has_ports() {
         used.extend(subnets::of_host()?);
     }
     let new = |subnet: IpNet| NewSubnet { subnet, gateway: None, range: None };
@@ -126,7 +126,7 @@ fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<I
     }
     let pools = Pools::read()?;
     let subnet = pools.next_free(Family::V4, used);
-    if let Some(subnet) = subnet.filter(|_| !driver.has_bridge()) {
+    if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
         eprintln!("note: containers get addresses of {subnet}; use --subnet for those of the parent's network");
     }
     subnet.ok_or_else(|| {

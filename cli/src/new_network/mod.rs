@@ -2,6 +2,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod driver_names;
 mod ipam;
 pub(crate) mod options;
 mod routes;
@@ -43,9 +44,6 @@ pub(crate) enum Driver {
     Plugin(&'static str),
 }
 
-/// Our plugins that connect containers without the host, so that it cannot publish their ports. So do macvlan and ipvlan.
-const WITHOUT_HOST: [&str; 4] = ["vlan", "host-device", "tap", "dummy"];
-
 impl Driver {
     /// Docker's drivers.
     pub(crate) const ALL: [Self; 4] = [Self::Bridge, Self::Macvlan, Self::Ipvlan, Self::Overlay];
@@ -79,7 +77,7 @@ impl Driver {
         match self {
             Self::Bridge | Self::Overlay => true,
             Self::UnmanagedBridge | Self::Macvlan | Self::Ipvlan => false,
-            Self::Plugin(name) => !WITHOUT_HOST.contains(&name),
+            Self::Plugin(name) => !driver_names::WITHOUT_HOST.contains(&name),
         }
     }
 
@@ -140,6 +138,10 @@ impl NewNetwork {
         cni::validate_network_name(&self.name)?;
         if self.dhcp {
             self.check_dhcp()?;
+        }
+        if let (Driver::Plugin(plugin), true) = (self.driver, self.internal) {
+            return Err(Error::config(format!("--internal: a network of the plugin {plugin} cannot be isolated"))
+                .with_details("use the driver bridge; -o no_default_route only leaves out the default route"));
         }
         let options = options::parse(self.driver, &self.options)?;
         let mut driver_plugin = self.driver_plugin(&options, ipam)?;

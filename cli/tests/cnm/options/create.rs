@@ -98,9 +98,34 @@ pub(super) fn any_driver() {
     assert_eq!(one.source_address_at("198.51.100.2", &server).to_string(), "198.51.100.1", "ipMasq is a boolean");
     let _web = one.echo_on(80);
     assert!(outside.query_tcp("198.51.100.1:8080").is_some(), "the published port answers");
-    assert!(host.run_cnm("network create -d ptp -o ipMask=true x").error_text().contains("did you mean \"ipMasq\"?"));
-    let error = host.run_cnm("network create -d brigde x").error_text();
-    assert!(error.contains("expected bridge, macvlan, ipvlan, overlay, or a CNI plugin"), "{error}");
+    let warnings = host.cnm_warnings("network create -d ptp -o ipMask=true misspelt");
+    assert_eq!(warnings, "warning: ptp: unknown key \"ipMask\"; did you mean \"ipMasq\"?\n");
+    for (options, error) in [
+        ("-d brigde", "expected bridge, macvlan, ipvlan, overlay, or a CNI plugin"),
+        ("-d host-local", "use --ipam-driver host-local"),
+        ("-d portmap", "or a CNI plugin that connects containers"),
+        ("-d ptp --internal", "a network of the plugin ptp cannot be isolated"),
+        ("-d ptp --subnet 198.51.100.0/24", "overlaps address 198.51.100.1/24 of uplink"),
+    ] {
+        host.assert_refuses(&format!("network create {options} x"), error);
+    }
+}
+
+/// A new plugin must be added to the lists by which `cnm` knows what plugins are for.
+#[test]
+fn only_plugins_for_this_purpose_are_drivers() {
+    let host = TestHost::new();
+    let plugins = host.run(&format!("{} --plugins", host.plugins().program("bridge").display()));
+    let accepted = |option: &str| {
+        // Invalid arguments have the exit status 2. The name `default` is refused later.
+        let is_accepted =
+            |name: &&str| host.run_cnm(&format!("create {option} {name} default")).status.code() == Some(1);
+        let mut names: Vec<&str> = plugins.lines().filter(is_accepted).collect();
+        names.sort_unstable();
+        names.join(" ")
+    };
+    assert_eq!(accepted("--driver"), "bridge dummy host-device ipvlan macvlan ptp tap vlan vxlan-overlay");
+    assert_eq!(accepted("--ipam-driver"), "dhcp host-local host-local-ipam none static");
 }
 
 /// The plugin is any IPAM plugin, and `--ipam-opt` has its keys.
