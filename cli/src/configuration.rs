@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cni::json::{Json, Node};
 use cni::{Code, Error, Version};
-pub(crate) use metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
+pub(crate) use metadata::{CNM, CREATED_BY, DOCKER_ID, IPAM_OPTIONS, PODMAN_ID};
 use serde_json::{Value, json};
 
 /// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces them.

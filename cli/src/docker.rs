@@ -10,9 +10,11 @@ use crate::cache::{Attachment, NetnsState};
 use crate::configuration::Network;
 use crate::container;
 use crate::id::{hash, short_id};
-use crate::new_network::AUX_ADDRESSES;
+use crate::new_network::{AUX_ADDRESSES, static_addresses};
 use crate::template::{LABEL, go_time};
 
+/// Docker's name of its own IPAM driver.
+const DEFAULT_IPAM: &str = "default";
 /// Plugins whose networks connect several hosts. Their scope is "cluster", that of others "local".
 const CLUSTER_DRIVERS: [&str; 10] = [
     "vxlan-overlay",
@@ -49,9 +51,21 @@ fn is_internal(network: &Network) -> bool {
     Node::root(&network.plugins[0].conf).flag("internal").unwrap_or_default()
 }
 
-/// Whether containers get IPv6 (`v6`) or IPv4 addresses.
+/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not tell, as with DHCP, it is IPv4.
 pub(crate) fn has_family(network: &Network, v6: bool) -> bool {
-    network.subnets().iter().any(|subnet| subnet.contains(':') == v6)
+    let configs = ipam_configs(network);
+    if configs.is_empty() {
+        return !v6 && ipam_driver(network) != DEFAULT_IPAM;
+    }
+    configs.iter().filter_map(|config| config["Subnet"].as_str()).any(|subnet| subnet.contains(':') == v6)
+}
+
+/// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.
+fn ipam_driver(network: &Network) -> &str {
+    match network.ipam().and_then(|ipam| ipam.text("type").ok()?) {
+        None | Some("host-local" | "host-local-ipam") => DEFAULT_IPAM,
+        Some(other) => other,
+    }
 }
 
 /// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown without root.
@@ -87,8 +101,8 @@ pub(crate) fn details(network: &Network, endpoints: Option<&[&Attachment]>) -> V
         "EnableIPv4": has_family(network, false),
         "EnableIPv6": has_family(network, true),
         "IPAM": {
-            "Driver": "default",
-            "Options": {},
+            "Driver": ipam_driver(network),
+            "Options": metadata.ipam_options,
             "Config": ipam_configs(network),
         },
         "Internal": is_internal(network),
@@ -137,6 +151,13 @@ fn ipam_configs(network: &Network) -> Vec<Value> {
             let last = ranges.iter().rev().find(|other| is_same(other, range));
             configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
+    }
+    for (address, gateway) in static_addresses(&json!(network.ipam().map(|ipam| ipam.value()))) {
+        let mut config = json!({"Subnet": address.trunc()});
+        if let Some(gateway) = gateway {
+            config["Gateway"] = json!(gateway);
+        }
+        configs.push(config);
     }
     configs
 }

@@ -9,7 +9,7 @@ use crate::arguments::CreateArguments;
 use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::ingress;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
-use crate::configuration::{CNM, CREATED_BY, Network, new_file};
+use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, new_file};
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::{add_defaults, families, json_or_text};
@@ -59,11 +59,10 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
     cluster::take_over(&mut new);
     new.subnets = complete_arguments(runtime, arguments, &new, &networks)?;
     let mut conflist = new.conflist_with_ipam(other_ipam(arguments))?;
-    let driver_plugin = &mut conflist["plugins"][0];
     if !arguments.aux_address.is_empty() {
-        new.exclude_addresses(&mut driver_plugin["ipam"], &arguments.aux_address)?;
+        new.exclude_addresses(&mut conflist["plugins"][0]["ipam"], &arguments.aux_address)?;
     }
-    add_ipam_options(driver_plugin, arguments)?;
+    add_ipam_options(&mut conflist, arguments)?;
     add_routes(&mut conflist, &arguments.route)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
     check_bursts(&conflist)?;
@@ -118,16 +117,25 @@ fn driver_options(arguments: &CreateArguments) -> Result<BTreeMap<String, String
 /// The configuration of an IPAM plugin whose addresses `cnm` does not describe. `None` for `host-local` and `dhcp`.
 fn other_ipam(arguments: &CreateArguments) -> Option<Value> {
     let kind = arguments.ipam_driver.as_str();
-    (!matches!(kind, "default" | "host-local" | "none" | "dhcp")).then(|| json!({"type": kind}))
+    let mut ipam = json!({"type": kind});
+    arguments.ipam_opt.iter().for_each(|(key, value)| ipam[key] = json_or_text(value));
+    (!matches!(kind, "default" | "host-local" | "none" | "dhcp")).then_some(ipam)
 }
 
 /// Adds the keys of `--ipam-opt`.
-fn add_ipam_options(plugin: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
-    if plugin["ipam"].is_null() && !arguments.ipam_opt.is_empty() {
+fn add_ipam_options(conflist: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
+    if conflist["plugins"][0]["ipam"].is_null() && !arguments.ipam_opt.is_empty() {
         return Err(Error::config("--ipam-opt: containers of this network have no addresses")
             .with_details("leave out --ipam-opt, or --ipam-driver none"));
     }
-    arguments.ipam_opt.iter().for_each(|(key, value)| plugin["ipam"][key] = json_or_text(value));
+    // The configuration of another plugin has them already, and default routes among them.
+    let is_added = other_ipam(arguments).is_some();
+    for (key, value) in &arguments.ipam_opt {
+        conflist["args"][IPAM_OPTIONS][key] = json!(value);
+        if !is_added {
+            conflist["plugins"][0]["ipam"][key] = json_or_text(value);
+        }
+    }
     Ok(())
 }
 
@@ -146,9 +154,11 @@ fn complete_arguments(
     let has_addresses = !arguments.subnet.is_empty() || !arguments.gateway.is_empty() || !arguments.ip_range.is_empty();
     if other_ipam(arguments).is_some() {
         let kind = &arguments.ipam_driver;
-        if has_addresses {
+        if has_addresses || ipv6 == Some(true) || ipv4 == Some(false) {
             return Err(Error::config(format!("--ipam-driver {kind}: this plugin has its own keys for addresses"))
-                .with_details("use --ipam-opt KEY=VALUE instead of --subnet, --gateway and --ip-range"));
+                .with_details(
+                    "use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6",
+                ));
         }
         return Ok(Vec::new());
     }

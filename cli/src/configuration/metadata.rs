@@ -17,6 +17,8 @@ pub(crate) const CNM: &str = "cnm";
 pub(crate) const PODMAN_ID: &str = "podmanID";
 /// The id of a network of Docker.
 pub(crate) const DOCKER_ID: &str = "dockerID";
+/// The key in `args` with the options of `--ipam-opt`.
+pub(crate) const IPAM_OPTIONS: &str = "ipam_options";
 /// The time of networks that have no file, as Docker prints it.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
@@ -28,6 +30,8 @@ pub(crate) struct Metadata {
     pub(crate) labels: BTreeMap<String, String>,
     /// The options of the driver.
     pub(crate) options: BTreeMap<String, String>,
+    /// The options of the IPAM driver.
+    pub(crate) ipam_options: BTreeMap<String, String>,
     /// Whether `cnm network create` has created the network.
     pub(crate) created_by_cnm: bool,
     /// Whether it is a network of podman 5.
@@ -46,6 +50,7 @@ impl Network {
             id: id.map_or_else(|| network_id(&self.name), str::to_owned),
             labels,
             options: texts(&conf["args"]["podman_options"]),
+            ipam_options: texts(&conf["args"][IPAM_OPTIONS]),
             created_by_cnm: conf[CREATED_BY] == CNM,
             created_by_podman: conf[PODMAN_ID].is_string(),
             created_by_docker: conf[DOCKER_ID].is_string(),

@@ -8,7 +8,11 @@ use model::interface::first_address;
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
+use super::routes::push;
 use super::{Driver, NewNetwork, NewSubnet, options};
+
+/// The destinations of the default routes of IPv4 and IPv6.
+const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];
 
 impl NewNetwork {
     pub(super) fn has_family(&self, family: Family) -> bool {
@@ -30,12 +34,12 @@ impl NewNetwork {
         }
         let mut ipam = json!({"type": "host-local", "ranges": ranges});
         if !self.internal && options.default_route {
-            let destinations = [("0.0.0.0/0", self.has_family(Family::V4)), ("::/0", self.has_family(Family::V6))];
+            let destinations = DEFAULT_ROUTES.into_iter().zip(Family::BOTH);
             let route = |(destination, _)| match options.metric {
                 Some(metric) => json!({"dst": destination, "priority": metric}),
                 None => json!({"dst": destination}),
             };
-            ipam["routes"] = destinations.into_iter().filter(|(_, has)| *has).map(route).collect();
+            ipam["routes"] = destinations.filter(|(_, family)| self.has_family(*family)).map(route).collect();
         }
         Ok(ipam)
     }
@@ -91,9 +95,56 @@ impl NewNetwork {
 }
 
 /// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and nerdctl pass.
-pub(super) fn of_dhcp() -> Value {
+pub(super) fn of_dhcp(options: &options::Options) -> Result<Value, Error> {
+    if !options.default_route {
+        return Err(Error::config(
+            "option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server",
+        )
+        .with_details("give them a high metric, so that another network is the gateway: -o metric=1000"));
+    }
     let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
-    json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]})
+    let mut ipam = json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]});
+    if let Some(metric) = options.metric {
+        ipam["priority"] = json!(metric);
+    }
+    Ok(ipam)
+}
+
+/// The addresses in a configuration of the IPAM plugin `static`, with their gateways.
+pub(crate) fn static_addresses(ipam: &Value) -> Vec<(IpNet, Option<IpAddr>)> {
+    let entries = ipam["addresses"].as_array().filter(|_| ipam["type"] == "static").into_iter().flatten();
+    let read = |entry: &Value| {
+        let gateway = entry["gateway"].as_str().and_then(|text| text.parse().ok());
+        Some((entry["address"].as_str()?.parse().ok()?, gateway))
+    };
+    entries.filter_map(read).collect()
+}
+
+/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns all its default
+/// routes. Other plugins have keys that we do not know, but most of them have `routes`.
+pub(super) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
+    for (address, gateway) in static_addresses(ipam) {
+        let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
+        let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
+        // If packets pass the host, it is the gateway.
+        if !is_listed && (gateway.is_some() || driver.has_ports()) {
+            push(&mut ipam["routes"], json!({"dst": destination}));
+        }
+    }
+    let routes = ipam.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
+    routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
+}
+
+/// Adds default routes and their `metric` to the configuration of another IPAM plugin than `host-local` and `dhcp`.
+pub(super) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
+    let routes = complete_default_routes(driver, ipam);
+    let Some(metric) = metric else { return Ok(()) };
+    if routes.is_empty() {
+        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route")
+            .with_details("add one, if the plugin has this key: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'"));
+    }
+    routes.into_iter().for_each(|route| route["priority"] = json!(metric));
+    Ok(())
 }
 
 /// The key of `host-local` with the names and addresses of `--aux-address`.

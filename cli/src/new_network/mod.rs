@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::id::network_id;
-pub(crate) use ipam::AUX_ADDRESSES;
+pub(crate) use ipam::{AUX_ADDRESSES, static_addresses};
 pub(crate) use routes::{Route, add_routes};
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
@@ -239,12 +239,15 @@ impl NewNetwork {
             set("ipam", self.ipam(options)?);
         }
         if self.dhcp {
-            set("ipam", ipam::of_dhcp());
+            set("ipam", ipam::of_dhcp(options)?);
         }
-        if let Some(ipam) = ipam {
-            if self.driver.has_bridge() && !self.internal && options.default_route {
-                // The IPAM plugin may give no routes.
-                set("isDefaultGateway", json!(true));
+        if let Some(mut ipam) = ipam {
+            if !self.internal && options.default_route {
+                ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
+                if self.driver.has_bridge() {
+                    // The IPAM plugin may give no routes.
+                    set("isDefaultGateway", json!(true));
+                }
             }
             set("ipam", ipam);
         }

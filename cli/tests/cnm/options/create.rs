@@ -134,11 +134,35 @@ pub(super) fn any_ipam_driver() {
     let outside = host.outside();
     let one = host.sandbox("one");
     let address = json!([{"address": "10.7.0.5/24", "gateway": "10.7.0.1"}]);
-    host.cnm(&format!("network create --ipam-driver static --ipam-opt addresses={address} n"));
+    let create = |options: &str| {
+        host.cnm(&format!("network create --ipam-driver static --ipam-opt addresses={address} {options} n"))
+    };
+    create("");
     assert_eq!(addresses(&host.cnm_json("connect n one")), ["10.7.0.5/24"]);
     let server = outside.echo();
     assert_eq!(one.source_address_at("198.51.100.2", &server).to_string(), "198.51.100.1", "a default route");
+    let shown = &host.cnm_json("inspect n")[0];
+    let config = json!([{"Subnet": "10.7.0.0/24", "Gateway": "10.7.0.1"}]);
+    assert_eq!(
+        shown["IPAM"],
+        json!({"Driver": "static", "Options": {"addresses": address.to_string()}, "Config": config})
+    );
+    assert_eq!((&shown["EnableIPv4"], &shown["EnableIPv6"]), (&json!(true), &json!(false)));
     host.cnm("network rm --force n");
+    for driver in ["bridge", "ptp", "macvlan -o parent=uplink"] {
+        for (option, route) in [("metric=77", "default via 10.7.0.1 dev eth0 metric 77"), ("no_default_route", "")] {
+            create(&format!("-d {driver} -o {option}"));
+            host.cnm("connect n one");
+            assert_eq!(one.run("ip route show default").trim(), route, "{driver}");
+            host.cnm("network rm --force n");
+        }
+    }
+
+    host.cnm("network create -d macvlan -o parent=uplink --ipam-driver dhcp -o metric=77 n");
+    let shown = &host.cnm_json("inspect n")[0];
+    assert_eq!((&shown["IPAM"]["Driver"], &shown["EnableIPv4"]), (&json!("dhcp"), &json!(true)));
+    assert_eq!(shown["Plugins"][0]["ipam"]["priority"], 77);
+    host.cnm("network rm n");
 
     host.cnm("network create --subnet 10.7.0.0/24 --ipam-opt dataDir=/run/leases n");
     host.cnm("connect n one");
@@ -147,9 +171,11 @@ pub(super) fn any_ipam_driver() {
         ("--ipam-driver static --subnet 10.8.0.0/24", "use --ipam-opt KEY=VALUE instead of --subnet"),
         ("--ipam-driver none --ipam-opt dataDir=/run/x", "containers of this network have no addresses"),
         ("--ipam-driver statik", "expected default, dhcp or none, or an IPAM plugin that is installed"),
+        ("--ipam-driver static --ipv6", "this plugin has its own keys for addresses"),
+        ("--ipam-driver static -o metric=7", "option metric: the keys of the IPAM plugin have no default route"),
+        ("--ipam-driver dhcp -o no_default_route", "the routes are those of the DHCP server"),
     ] {
-        let refused = host.run_cnm(&format!("network create {options} x"));
-        assert!(!refused.status.success() && refused.error_text().contains(error), "{}", refused.error_text());
+        host.assert_refuses(&format!("network create {options} x"), error);
     }
 }
 

@@ -169,6 +169,7 @@ fn a_dhcp_server_gives_the_addresses() {
     let address = shown["IPAddress"].as_str().expect("an address");
     assert!(address.starts_with("198.51.100.1"), "{shown}");
     outside.assert_reaches(address);
+    assert_eq!(container.json("ip -j route show default")[0]["metric"], 99, "as in podman's own macvlan networks");
     drop(container);
     podman.remove_container("one");
     eventually("the address is not given back", || {
