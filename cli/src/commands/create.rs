@@ -1,6 +1,7 @@
 //! `cnm network create`: writes the file of a new network.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use cni::{Code, Error};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use crate::commands::ingress;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, new_file};
 use crate::mtu;
-use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
+use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
 use crate::new_network::options::{add_defaults, families, json_or_text};
 use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
@@ -57,7 +58,10 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
         labels: arguments.label.iter().cloned().collect(),
     };
     cluster::take_over(&mut new);
-    new.subnets = complete_arguments(runtime, arguments, &new, &networks)?;
+    let from_options = families(&new.options)?;
+    let families = [arguments.ipv4.or(from_options[0]), arguments.ipv6.or(from_options[1])];
+    let arguments = &without_unused_addresses(arguments, families);
+    new.subnets = complete_arguments(runtime, arguments, &new, families, &networks)?;
     let mut conflist = new.conflist_with_ipam(other_ipam(arguments))?;
     if !arguments.aux_address.is_empty() {
         new.exclude_addresses(&mut conflist["plugins"][0]["ipam"], &arguments.aux_address)?;
@@ -139,15 +143,27 @@ fn add_ipam_options(conflist: &mut Value, arguments: &CreateArguments) -> Result
     Ok(())
 }
 
+/// The arguments without the addresses in subnets of a family that is switched off.
+fn without_unused_addresses(arguments: &CreateArguments, families: [Option<bool>; 2]) -> CreateArguments {
+    let is_used = |address: &IpAddr| {
+        !is_switched_off(families, *address) || arguments.subnet.iter().all(|subnet| !subnet.contains(address))
+    };
+    let mut arguments = arguments.clone();
+    arguments.gateway.retain(is_used);
+    arguments.ip_range.retain(|(first, _)| is_used(first));
+    arguments.aux_address.retain(|(_, address)| is_used(address));
+    arguments
+}
+
 /// Adds the gateways and ranges of the command line to the subnets, and a free subnet for each family that has none.
 fn complete_arguments(
     runtime: &Runtime,
     arguments: &CreateArguments,
     new: &NewNetwork,
+    families: [Option<bool>; 2],
     networks: &[Network],
 ) -> Result<Vec<NewSubnet>, Error> {
-    let from_options = families(&new.options)?;
-    let (ipv4, ipv6) = (arguments.ipv4.or(from_options[0]), arguments.ipv6.or(from_options[1]));
+    let [ipv4, ipv6] = families;
     if arguments.ipam_driver == "none" {
         return Ok(Vec::new());
     }
@@ -169,7 +185,7 @@ fn complete_arguments(
         }
         return Ok(Vec::new());
     }
-    let mut subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), [ipv4, ipv6], networks)?;
+    let mut subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks)?;
     assign_gateways_and_ranges(arguments, &mut subnets)?;
     Ok(subnets)
 }

@@ -1,5 +1,7 @@
 //! What a new network must not have in common with others, and what its user has not chosen.
 
+use std::net::IpAddr;
+
 use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
@@ -75,7 +77,8 @@ pub(crate) fn has_dns(runtime: &Runtime) -> bool {
 
 /// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
 ///
-/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets.
+/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker, subnets of a
+/// family that is switched off are not used.
 ///
 /// # Errors
 /// If a subnet is used, or there is no free one.
@@ -87,6 +90,10 @@ pub(crate) fn complete_subnets(
     families: [Option<bool>; 2],
     networks: &[Network],
 ) -> Result<Vec<NewSubnet>, Error> {
+    for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| is_switched_off(families, new.subnet.addr())) {
+        let version = if subnet.addr().is_ipv6() { 6 } else { 4 };
+        eprintln!("note: the subnet {subnet} is not used, because IPv{version} is switched off");
+    }
     let mut used = subnets::of_networks(networks, &runtime.configurations);
     // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the host's LAN.
     if driver.has_ports() {
@@ -102,7 +109,7 @@ pub(crate) fn complete_subnets(
     let wants_v6 = families[1].unwrap_or(has[1]);
     if !wants_v4 && !wants_v6 {
         return Err(Error::config("the network would have neither IPv4 nor IPv6 addresses")
-            .with_details("leave out --ipv4=false, or add --ipv6"));
+            .with_details("leave out --ipv4=false and com.docker.network.enable_ipv4=false, or add --ipv6"));
     }
     if wants_v4 && !has[0] {
         let subnet = free_ipv4_subnet(name, driver, &used)?;
@@ -114,6 +121,11 @@ pub(crate) fn complete_subnets(
         subnets.push(new(subnet));
     }
     Ok(subnets)
+}
+
+/// Whether the user does not want the family of an address. `families` are those of [`complete_subnets`].
+pub(crate) fn is_switched_off(families: [Option<bool>; 2], address: IpAddr) -> bool {
+    families[Family::of(address) as usize] == Some(false)
 }
 
 fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {

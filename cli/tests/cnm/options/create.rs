@@ -67,6 +67,9 @@ pub(super) fn families() {
         ("--ipv4=false --ipv6", [false, true]),
         ("-o com.docker.network.enable_ipv6=true", [true, true]),
         ("-o com.docker.network.enable_ipv4=false -o com.docker.network.enable_ipv6=true", [false, true]),
+        ("--ipv6=false --subnet 10.7.0.0/24 --subnet fd00:7::/64 --gateway fd00:7::9", [true, false]),
+        ("--ipv4=false --subnet 10.7.0.0/24 --subnet fd00:7::/64", [false, true]),
+        ("-o com.docker.network.enable_ipv4=false --subnet 10.7.0.0/24 --subnet fd00:7::/64", [false, true]),
     ] {
         host.cnm(&format!("network create {options} n"));
         let found = addresses(&host.cnm_json("connect n one"));
