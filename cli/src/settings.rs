@@ -8,10 +8,14 @@ use cni::{Code, Error};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::misspelling::most_similar;
+use crate::new_network::Driver;
+use crate::new_network::driver_names::parse_driver;
+use crate::podman::network::DRIVERS;
 use crate::subnets::Pool;
 
 /// The file with the settings.
-const FILE: &str = "/etc/cni/cnm.toml";
+pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
 /// For errors.
 const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
                        default-network-opts.bridge.mtu = \"1400\"";
@@ -50,11 +54,37 @@ impl Settings {
         Ok(settings)
     }
 
-    /// The options of `default-network-opts` for a driver. Docker has only texts; numbers and booleans are accepted, too.
-    pub(crate) fn network_options(&self, driver: &str) -> BTreeMap<String, String> {
+    /// The options of `default-network-opts` for a driver.
+    ///
+    /// # Errors
+    /// If the file has options for a driver that does not exist. Networks would lack them without notice.
+    pub(crate) fn network_options(&self, driver: &str) -> Result<BTreeMap<String, String>, Error> {
+        self.default_network_opts.keys().try_for_each(|name| check_driver(name))?;
         let options = self.default_network_opts.get(driver).into_iter().flatten();
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        options.map(|(name, value)| (name.clone(), text(value))).collect()
+        Ok(options.flat_map(|(name, value)| flatten(name, value)).collect())
+    }
+}
+
+/// Checks a name in `default-network-opts`.
+fn check_driver(name: &str) -> Result<(), Error> {
+    let Err(expected) = parse_driver(name) else { return Ok(()) };
+    let advice = match DRIVERS.iter().find(|(of_podman, _)| *of_podman == name) {
+        Some((_, driver)) => format!("use {}: its options are also for podman's {name}", driver.name()),
+        None => most_similar(name, &Driver::ALL.map(Driver::name))
+            .map_or(expected, |other| format!("did you mean {other}?")),
+    };
+    Err(Error::config(format!("{FILE}: default-network-opts: there is no driver {name}")).with_details(advice))
+}
+
+/// The options in a value of the file. In TOML, a name with dots and without quotes is a table in a table. Docker has only texts; numbers and
+/// booleans are accepted, too.
+fn flatten(name: &str, value: &Value) -> Vec<(String, String)> {
+    match value {
+        Value::Object(table) => {
+            table.iter().flat_map(|(key, value)| flatten(&format!("{name}.{key}"), value)).collect()
+        }
+        Value::String(text) => vec![(name.to_owned(), text.clone())],
+        other => vec![(name.to_owned(), other.to_string())],
     }
 }
 
@@ -67,10 +97,10 @@ mod tests {
         let settings = Settings::parse(
             "[default-network-opts.bridge]\n\"com.docker.network.driver.mtu\" = 1400\nicc = false\nisolate = \"strict\"\n",
         );
-        let options = settings.unwrap().network_options("bridge");
+        let options = settings.unwrap().network_options("bridge").unwrap();
         let options: Vec<String> = options.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(options, ["com.docker.network.driver.mtu=1400", "icc=false", "isolate=strict"]);
-        assert!(Settings::parse("").unwrap().network_options("bridge").is_empty());
+        assert!(Settings::parse("").unwrap().network_options("bridge").unwrap().is_empty());
     }
 
     #[test]

@@ -13,7 +13,8 @@ use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, new_file};
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
-use crate::new_network::options::{add_defaults, families, json_or_text};
+use crate::new_network::defaults::{Choices, Defaults};
+use crate::new_network::options::{families, json_or_text};
 use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
@@ -27,8 +28,30 @@ const PREDEFINED: &str = "default";
 /// # Errors
 /// If the name or a subnet is used, or the network is not valid. Then nothing has changed.
 pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<Output, Error> {
+    let interface_option = arguments.driver.interface_option();
+    let interface = arguments.interface_name.iter().map(|name| (interface_option.to_owned(), name.clone()));
+    let mut options = arguments.options.iter().cloned().chain(interface).collect();
+    let defaults = Settings::read()?.network_options(arguments.driver.name())?;
+    let defaults = Defaults::add(&choices(arguments, &options)?, &mut options, defaults);
+    create_with_options(runtime, arguments, options, &defaults).map_err(|error| {
+        // Errors have the words of the command line, not those of the configuration.
+        let mut error = defaults.explain(error);
+        if arguments.interface_name.is_some() {
+            error.msg = error.msg.replace(&format!("option {interface_option}"), "--interface-name");
+        }
+        error.details = error.details.replace("add \"internal\": true", "add --internal");
+        error
+    })
+}
+
+/// Creates a network whose driver has these `options`. Some of them are `defaults`.
+fn create_with_options(
+    runtime: &Runtime,
+    arguments: &CreateArguments,
+    options: BTreeMap<String, String>,
+    defaults: &Defaults,
+) -> Result<Output, Error> {
     let CreateArguments { name, ignore, .. } = arguments;
-    let options = driver_options(arguments)?;
     let driver = arguments.driver.with_mode(&options)?;
     cni::validate_network_name(name)?;
     if name == PREDEFINED {
@@ -87,11 +110,11 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
             eprintln!("warning: containers of {name} have limited connectivity: {error}");
         }
         // Something is missing that can be installed or started later, such as overlay-agent.
-        Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {error}"),
+        Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {}", defaults.explain(error)),
         Ok(_) => {}
     }
     if let Err(error) = check_host_addresses(&network) {
-        eprintln!("warning: {error}");
+        eprintln!("warning: {}", defaults.explain(error));
     }
     new_file::write(&file, &conflist)?;
     let network = Network { file, ..network };
@@ -109,13 +132,16 @@ fn output(network: &Network) -> Output {
     Output::new(format!("{id}\n"), json!({"id": id, "name": network.name, "file": network.file}))
 }
 
-/// The options of `-o`, `--interface-name` as the driver's option for it, and those of `default-network-opts`.
-fn driver_options(arguments: &CreateArguments) -> Result<BTreeMap<String, String>, Error> {
-    let driver = arguments.driver;
-    let interface = arguments.interface_name.iter().map(|name| (driver.interface_option().to_owned(), name.clone()));
-    let mut options = arguments.options.iter().cloned().chain(interface).collect();
-    add_defaults(driver.with_mode(&options)?, &mut options, Settings::read()?.network_options(driver.name()));
-    Ok(options)
+/// What the command line says about the network. `options` are those of the driver.
+fn choices(arguments: &CreateArguments, options: &BTreeMap<String, String>) -> Result<Choices, Error> {
+    let has_subnet = |v6: bool| arguments.subnet.iter().any(|subnet| subnet.addr().is_ipv6() == v6);
+    Ok(Choices {
+        driver: arguments.driver.with_mode(options)?,
+        internal: arguments.internal,
+        dhcp: arguments.ipam_driver == "dhcp",
+        other_ipam: other_ipam(arguments),
+        families: [arguments.ipv4.is_some() || has_subnet(false), arguments.ipv6.is_some() || has_subnet(true)],
+    })
 }
 
 /// The configuration of an IPAM plugin whose addresses `cnm` does not describe. `None` for `host-local` and `dhcp`.

@@ -8,7 +8,8 @@ use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::Network as CniNetwork;
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
-use crate::new_network::options::{INTERFACE_PREFIX, add_defaults, families};
+use crate::new_network::defaults::{Choices, Defaults};
+use crate::new_network::options::{INTERFACE_PREFIX, families};
 use crate::new_network::{Driver, NewSubnet, cluster};
 use crate::podman::network::{IPAM_DRIVER, Network};
 use crate::runtime::Runtime;
@@ -39,10 +40,23 @@ pub(super) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
         return Err(Error::config(format!("option {INTERFACE_PREFIX}: podman chooses the names of interfaces"))
             .with_details("name the interface of a container: podman run --network NETWORK:interface_name=net0"));
     }
-    add_defaults(driver.with_mode(&options)?, &mut options, Settings::read()?.network_options(driver.name()));
+    let has_subnet = |v6: bool| network.subnets.iter().flatten().any(|one| one.subnet.addr().is_ipv6() == v6);
+    let choices = Choices {
+        driver: driver.with_mode(&options)?,
+        internal: network.internal,
+        dhcp: network.ipam_driver() == Some("dhcp"),
+        other_ipam: None,
+        families: [has_subnet(false), network.ipv6_enabled || has_subnet(true)],
+    };
+    let defaults = Defaults::add(&choices, &mut options, Settings::read()?.network_options(driver.name())?);
     document["options"] = json!(options);
     network.options = Some(options);
-    let ipam_driver = network.ipam_options.as_ref().and_then(|options| options.get(IPAM_DRIVER)).map(String::as_str);
+    complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
+}
+
+/// Checks a network that has all its options, and adds subnets and the rest to its description.
+fn complete(runtime: &Runtime, driver: Driver, network: &Network, mut document: Value) -> Result<Value, Error> {
+    let ipam_driver = network.ipam_driver();
     let networks = runtime.networks()?;
     if let Some(other) = networks.iter().find(|other| other.name == network.name) {
         return Err(name_in_use(other));

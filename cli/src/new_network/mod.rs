@@ -2,6 +2,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod defaults;
 pub(crate) mod driver_names;
 mod ipam;
 pub(crate) mod options;

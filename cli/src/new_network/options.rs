@@ -125,8 +125,8 @@ const OPTIONS: &[OptionSpec] = &[
     ),
 ];
 
-const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
-const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+pub(super) const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
+pub(super) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 /// The option with the first part of the names that interfaces get in containers: `net` for net0, net1, …
 pub(crate) const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
 /// podman's option that says whether the host manages the bridge of a network.
@@ -158,16 +158,9 @@ pub(crate) fn families(options: &BTreeMap<String, String>) -> Result<[Option<boo
     Ok([read(ENABLE_IPV4)?, read(ENABLE_IPV6)?])
 }
 
-/// Adds default options, unless the user has chosen a value under one of the option's names.
-pub(crate) fn add_defaults(driver: Driver, options: &mut BTreeMap<String, String>, defaults: BTreeMap<String, String>) {
-    for (name, value) in defaults {
-        let spec = OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name.as_str()));
-        let is_chosen = spec.is_some_and(|spec| spec.names.iter().any(|name| options.contains_key(*name)));
-        // The defaults of the driver `bridge` are those of both modes.
-        if !is_chosen && (spec.is_some() || driver != Driver::UnmanagedBridge) {
-            options.entry(name).or_insert(value);
-        }
-    }
+/// All names of the option that has this one. `None` if the driver has no such option.
+pub(super) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
+    OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name)).map(|option| option.names)
 }
 
 /// The options of a new network.

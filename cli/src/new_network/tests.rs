@@ -144,7 +144,9 @@ fn default_options_do_not_replace_those_of_the_user() {
         (Driver::UnmanagedBridge, map(&[]), map(&[("com.docker.network.driver.mtu", "1300")])),
     ] {
         let mut options = chosen;
-        options::add_defaults(driver, &mut options, defaults());
+        let choices =
+            defaults::Choices { driver, internal: false, dhcp: false, other_ipam: None, families: [false; 2] };
+        defaults::Defaults::add(&choices, &mut options, defaults());
         assert_eq!(options, expected, "{driver:?}");
     }
 }

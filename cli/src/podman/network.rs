@@ -97,6 +97,11 @@ pub(crate) fn driver_of_program(program: &OsStr) -> Option<Driver> {
 }
 
 impl Network {
+    /// The value of podman's option `--ipam-driver`.
+    pub(crate) fn ipam_driver(&self) -> Option<&str> {
+        self.ipam_options.as_ref()?.get(IPAM_DRIVER).map(String::as_str)
+    }
+
     /// Converts the network to the description that `cnm network create` uses.
     pub(crate) fn to_new_network(&self, driver: Driver) -> NewNetwork {
         let mut options = self.options.clone().unwrap_or_default();
@@ -107,8 +112,7 @@ impl Network {
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
         // Networks with subnets have this value, too, so that podman does not choose the addresses.
-        let wants_dhcp =
-            self.ipam_options.as_ref().and_then(|options| options.get(IPAM_DRIVER)).is_some_and(|name| name == "dhcp");
+        let wants_dhcp = self.ipam_driver() == Some("dhcp");
         NewNetwork {
             name: self.name.clone(),
             driver,

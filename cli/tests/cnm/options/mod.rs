@@ -5,6 +5,7 @@
 
 mod connect;
 mod create;
+mod defaults;
 mod drivers;
 mod values;
 mod vm;

@@ -20,6 +20,8 @@ fn errors_name_the_option_that_the_user_has_typed() {
         (format!("-o {TRUSTED}=eth0:a/b"), format!("option {TRUSTED}: no interface can have the name \"a/b\"")),
         ("-o ingressRate=10M -o ingressBurst=1500".into(), "option ingressBurst: 1500 bits are less than one".into()),
         ("-o egressRate=10M -o egressBurst=20k -o mtu=9000".into(), "one packet of 9000 bytes".into()),
+        ("--interface-name a/b".into(), "--interface-name: expected an interface name".into()),
+        ("-o gatewayModeIPv4=isolated".into(), "add --internal".into()),
         ("-o mode=unmanaged -o icc=false".into(), "the driver bridge with mode=unmanaged has no option icc".into()),
     ] {
         host.assert_refuses(&format!("network create {options} n"), &error);
