@@ -21,24 +21,51 @@ Without --subnet, the network gets the next free subnet of the pools in /etc/cni
 The same file can have options for all new networks of a driver:
   default-network-opts.bridge.mtu = \"1400\"
 
-Driver options (-o), with Docker's, podman's and our names:
-  all drivers       mtu, com.docker.network.driver.mtu, metric, no_default_route;
-                    com.docker.network.container_iface_prefix: the first part of the names that
-                    `cnm connect` gives interfaces
-  bridge, overlay   com.docker.network.bridge.name, …enable_icc, …enable_ip_masquerade,
-                    …gateway_mode_ipv4, …gateway_mode_ipv6; isolate=false, so that other
-                    networks reach all ports
-                    com.docker.network.host_ipv4, …host_ipv6: the address of the host that others see
-                    com.docker.network.bridge.host_binding_ipv4: the address of the host at which
-                    ports are published; …trusted_host_interfaces
-                    ingressRate, egressRate: limits for the traffic to and from a container,
-                    like 100M for 100 Mbit/s; ingressBurst, egressBurst
-  bridge            vlan, vrf; mode=unmanaged: use a bridge that exists, with a LAN behind it
-  macvlan, ipvlan   parent, mode
-  macvlan           hostAccess, hostAddress: the host and the containers reach each other; bclim
-  ipvlan            ipvlan_flag
-  overlay           vni, port, underlay, controlPlane; hostPrefix: the prefix length of each host's
-                    part of the subnet; ingress: every host publishes the ports of all containers
+Driver options (-o). Names in one line mean the same: those of Docker, podman and our plugins.
+  all drivers
+    mtu, com.docker.network.driver.mtu
+    metric                                     of the default route
+    no_default_route
+    com.docker.network.enable_ipv4             like --ipv4
+    com.docker.network.enable_ipv6             like --ipv6
+    com.docker.network.container_iface_prefix  how names of interfaces of `cnm connect` begin
+  bridge, overlay
+    com.docker.network.bridge.name, bridge
+    com.docker.network.bridge.enable_icc, icc
+    com.docker.network.bridge.enable_ip_masquerade, ipMasq
+    com.docker.network.bridge.gateway_mode_ipv4, gatewayModeIPv4
+    com.docker.network.bridge.gateway_mode_ipv6, gatewayModeIPv6
+    com.docker.network.bridge.trusted_host_interfaces
+    com.docker.network.bridge.host_binding_ipv4   the address at which ports are published
+    com.docker.network.host_ipv4, outbound_addr4  the address of the host that others see
+    com.docker.network.host_ipv6, outbound_addr6
+    isolate                 false: other networks reach all ports
+    ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
+    egressRate              limit for the traffic from a container
+    ingressBurst
+    egressBurst
+  bridge
+    vlan
+    vrf
+    mode                    unmanaged: use a bridge that exists, with a LAN behind it
+  macvlan
+    parent, master
+    mode, macvlan_mode
+    hostAccess              the host and the containers reach each other
+    hostAddress
+    bclim
+  ipvlan
+    parent, master
+    mode, ipvlan_mode
+    ipvlan_flag, flag
+  overlay
+    vni, com.docker.network.driver.overlay.vxlanid_list
+    port
+    underlay
+    controlPlane
+    hostPrefix              the prefix length of each host's part of the subnet
+    encrypted               WireGuard encrypts the packets between the hosts
+    ingress                 every host publishes the ports of all containers
 
 Examples:
   cnm network create shop

@@ -312,3 +312,20 @@ fn bits(text: &str) -> Result<u64, Error> {
     let bits = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
     bits.ok_or_else(|| Error::config("expected a number of bits, like 500k, 100M or 10G"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_has_every_name_of_every_option() {
+        let words = ["cnm", "create", "--help"].into_iter().map(std::ffi::OsString::from);
+        let help = crate::arguments::parse(words, &|_| None).unwrap_err().to_string();
+        // A line begins with the names of one option.
+        let lines = help.lines().filter_map(|line| line.strip_prefix("    ")?.split("  ").next());
+        let listed: Vec<&str> = lines.flat_map(|names| names.split(", ")).collect();
+        for option in OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))) {
+            assert!(option.names.iter().all(|name| listed.contains(name)), "{:?}", option.names);
+        }
+    }
+}
