@@ -39,6 +39,9 @@ impl Filter {
         let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, like name=web")?;
         let owned = value.to_owned();
         Ok(match (key, value) {
+            ("id" | "name" | "label!", "") => {
+                return Err("the value is empty, which would select all networks; name one".into());
+            }
             ("driver", _) => Self::Driver(owned),
             ("id", _) => Self::Id(owned),
             ("name", _) => Regex::new(value).map(|_| Self::Name(owned)).map_err(|error| error.to_string())?,
@@ -163,6 +166,9 @@ mod tests {
         for (text, error) in [
             ("nme=web", "expected driver, id, label"),
             ("name", "expected KEY=VALUE, like name=web"),
+            ("name=", "the value is empty"),
+            ("id=", "the value is empty"),
+            ("label!=", "the value is empty"),
             ("type=x", "expected type=custom"),
             ("name=(web", "found open group without closing ')'"),
             ("dangling=perhaps", "expected dangling=true"),
