@@ -16,6 +16,9 @@ const BUILT_IN: [&str; 3] = [
     include_str!("../../conf-examples/none.conflist"),
 ];
 
+/// The name of `docker run --network` for the default network. No new network can have it.
+pub(crate) const PREDEFINED: &str = "default";
+
 /// A network: a list of plugins with a name.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Network {

@@ -15,7 +15,7 @@ use system::lock::{self, lock_file};
 use system::process::{Call, Limits, is_root, run};
 
 use crate::cache::{Attachment, Cache, attached_to};
-use crate::configuration::{Directory, Network, Plugin, find_network, read_directory};
+use crate::configuration::{Directory, Network, PREDEFINED, Plugin, find_network, read_directory};
 use crate::docker_engine;
 use crate::id::SHORT_ID;
 use crate::misspelling::most_similar;
@@ -26,6 +26,8 @@ use crate::podman::saved::add_networks;
 const CONFIGURATIONS: &str = "/etc/cni/net.d";
 /// The default of `CNI_PATH`: where containerd, podman, nerdctl and the packages of Debian have plugins.
 const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
+/// What to do if a network does not exist.
+const LIST_ADVICE: &str = "`cnm network ls` lists all";
 /// Time limit for a plugin that lists its keys. Some plugins do not know `--keys` and wait for something else.
 const KEYS_TIME_LIMIT: Duration = Duration::from_secs(2);
 
@@ -146,6 +148,19 @@ impl Runtime {
         self.find_network(&networks, argument).cloned().ok_or_else(|| self.missing(&networks, argument))
     }
 
+    /// Like [`Runtime::network`], for commands that use a network instead of cleaning up after it.
+    ///
+    /// # Errors
+    /// Code 7, with the most similar name, or else the command that creates the network.
+    pub(crate) fn needed_network(&self, argument: &str) -> Result<Network, Error> {
+        self.network(argument).map_err(|error| {
+            if error.details != LIST_ADVICE || argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
+                return error;
+            }
+            error.with_details(format!("{LIST_ADVICE}, `cnm network create {argument}` creates it"))
+        })
+    }
+
     /// Finds a network by its name or the beginning of its id. Short beginnings, like `db`, are also names of networks: that of a deleted
     /// one, whose containers are still connected, does not mean another network.
     fn find_network<'a>(&self, networks: &'a [Network], argument: &str) -> Option<&'a Network> {
@@ -162,8 +177,8 @@ impl Runtime {
         let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
         let msg = format!("there is no network {argument} in {}", self.configurations.display());
         Error::config(msg).with_details(match most_similar(argument, &names) {
-            Some(similar) => format!("did you mean {similar}? `cnm network ls` lists all"),
-            None => format!("`cnm network ls` lists all, `cnm network create {argument}` creates it"),
+            Some(similar) => format!("did you mean {similar}? {LIST_ADVICE}"),
+            None => LIST_ADVICE.to_owned(),
         })
     }
 
@@ -172,7 +187,7 @@ impl Runtime {
     /// # Errors
     /// If there is no such network, or another command has been removing it for too long.
     pub(crate) fn lock_network(&self, argument: &str) -> Result<(Network, File), Error> {
-        let name = self.network(argument)?.name;
+        let name = self.needed_network(argument)?.name;
         let lock = lock_network(&name, LockMode::Shared)?;
         // Another command may have removed it before it was locked.
         let mut networks = self.networks()?;

@@ -10,7 +10,7 @@ use crate::arguments::CreateArguments;
 use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::ingress;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
-use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, new_file};
+use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, PREDEFINED, new_file};
 use crate::mtu;
 use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
 use crate::new_network::defaults::{Choices, Defaults};
@@ -19,9 +19,6 @@ use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
 use crate::settings::Settings;
-
-/// The name of `docker run --network` for the default network.
-const PREDEFINED: &str = "default";
 
 /// Creates a network and prints its id, like Docker.
 ///

@@ -106,7 +106,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
     let (mut networks, mut errors) = (Vec::new(), Vec::new());
     for argument in &arguments.networks {
-        match runtime.network(argument) {
+        match runtime.needed_network(argument) {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }

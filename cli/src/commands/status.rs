@@ -19,7 +19,7 @@ use crate::unknown_keys;
 /// # Errors
 /// The error of the first plugin that is not ready.
 pub(crate) fn status(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
-    let network = runtime.network(argument)?;
+    let network = runtime.needed_network(argument)?;
     let name = &network.name;
     let has_status = check_plugins(runtime, &network)?;
     check_forwarding(&network)?;
