@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use cni::json::Node;
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+use model::interface::first_address;
 use serde_json::{Map, Value, json};
 
 use crate::cache::{Attachment, NetnsState};
@@ -163,10 +164,12 @@ fn ipam_configs(network: &Network) -> Vec<Value> {
 }
 
 fn ipam_config(network: &Network, range: &Node<'_>, last: &Node<'_>) -> Value {
-    let text = |key: &str| range.text(key).ok().flatten();
-    let mut config = json!({"Subnet": text("subnet")});
+    let mut config = json!({"Subnet": range.text("subnet").ok().flatten()});
     let subnet = range.cidr("subnet").ok().flatten();
-    if let Some(gateway) = text("gateway") {
+    // The default of host-local. Each host of an overlay has its own gateway.
+    let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
+    if let Some(gateway) = range.ip("gateway").ok().flatten().or_else(|| first_address(subnet?).filter(|_| has_default))
+    {
         config["Gateway"] = json!(gateway);
     }
     if let Some(addresses) = ip_range(range, last) {

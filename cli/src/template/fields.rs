@@ -1,12 +1,13 @@
 //! What a template can use of Docker's objects, but `{{json .}}` does not print: Go leaves out empty fields, and has another name for `Id`.
 
-use gotmpl::Value as GoValue;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-/// The creation time for [`json`](super::json), as in RFC 3339. Docker's templates print it as Go does.
-pub(super) const CREATED: &str = "created";
+use super::time::{go_time, rfc3339};
+
 /// Fields that JSON does not have if they are empty.
-const OPTIONAL: [&str; 3] = ["Gateway", "IPRange", "Peers"];
+const OPTIONAL: [&str; 4] = ["Gateway", "IPRange", "Peers", "Services"];
+/// Go's name of the field `AuxiliaryAddresses`.
+const AUX_ADDRESS: &str = "AuxAddress";
 
 /// Adds these fields to what `docker network inspect` prints of a network.
 pub(super) fn add(network: &mut Value) {
@@ -15,32 +16,33 @@ pub(super) fn add(network: &mut Value) {
     }
     network["ID"] = network["Id"].clone();
     network["Peers"] = json!([]);
-    if let Some(created) = network["Created"].as_str().map(str::to_owned) {
-        network["Created"] = json!(go_time(&created));
-        network[CREATED] = json!(created);
+    network["Services"] = json!({});
+    if let Some(created) = network["Created"].as_str().map(go_time) {
+        network["Created"] = json!(created);
     }
-    for config in network["IPAM"]["Config"].as_array_mut().into_iter().flatten() {
+    // In the headings of a table, `IPAM` is a text.
+    for config in network.pointer_mut("/IPAM/Config").and_then(Value::as_array_mut).into_iter().flatten() {
         for field in ["Gateway", "IPRange"] {
             if config[field].is_null() {
                 config[field] = json!("");
             }
         }
+        config[AUX_ADDRESS] = config.get("AuxiliaryAddresses").cloned().unwrap_or_else(|| json!({}));
     }
 }
 
-/// Whether JSON has a field of an object.
-pub(super) fn is_printed(name: &str, value: &GoValue) -> bool {
-    let is_empty = match value {
-        GoValue::String(text) => text.is_empty(),
-        GoValue::List(items) => items.is_empty(),
-        _ => false,
-    };
-    !(value.is_function() || is_empty && OPTIONAL.contains(&name))
-}
-
-/// Converts a time like `2026-12-18T16:38:19Z` to `2026-12-18 16:38:19 +0000 UTC`.
-pub(crate) fn go_time(time: &str) -> String {
-    time.replace('T', " ").replace('Z', " +0000 UTC")
+/// Undoes [`add`] for an object that `json` prints.
+pub(super) fn remove(object: &mut Map<String, Value>) {
+    let is_network = object.contains_key("IPAM");
+    if !is_network && !object.contains_key(AUX_ADDRESS) {
+        return;
+    }
+    let is_empty = |value: &Value| [json!(""), json!([]), json!({})].contains(value);
+    object.retain(|name, value| name != AUX_ADDRESS && !(OPTIONAL.contains(&name.as_str()) && is_empty(value)));
+    if is_network && let Some(Value::String(created)) = object.get_mut("Created") {
+        *created = rfc3339(created);
+        object.remove("ID");
+    }
 }
 
 #[cfg(test)]
@@ -51,14 +53,20 @@ mod tests {
 
     #[test]
     fn json_does_not_have_the_fields_of_templates() {
-        let network =
-            json!({"Id": "1", "Created": "2026-12-18T16:38:19Z", "IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}});
+        let network = json!({"Id": "1", "ConfigFrom": {"Network": ""}, "Created": "2026-12-18T16:38:19Z", "IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}});
         let print = |format: &str| {
             Format::parse(format).unwrap().print(std::slice::from_ref(&network), &network, Style::PLAIN).unwrap()
         };
         assert_eq!(print("{{.ID}} {{.Created}} {{.Peers}}"), "1 2026-12-18 16:38:19 +0000 UTC []\n");
         assert_eq!(print("{{range .IPAM.Config}}[{{.Gateway}}{{.IPRange}}]{{end}}"), "[]\n");
         assert_eq!(print("{{json .Created}}"), "\"2026-12-18T16:38:19Z\"\n");
+        assert_eq!(
+            print("{{.Services}} {{range .IPAM.Config}}{{.AuxAddress}}{{end}} {{.created}}"),
+            "map[] map[] <no value>\n"
+        );
+        assert_eq!(print("{{.Created.Unix}} {{$.Created.Format \"2006-01\"}}"), "1797611899 2026-12\n");
+        assert_eq!(print("{{.ConfigFrom}}|{{.ConfigFrom.Network}}|{{json .ConfigFrom}}"), "{}||{\"Network\":\"\"}\n");
+        assert_eq!(print("table {{.Id}}"), "ID\n1\n");
         assert_eq!(serde_json::from_str::<Value>(&print("{{json .}}")).unwrap(), network);
     }
 }

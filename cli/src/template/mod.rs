@@ -1,15 +1,17 @@
 //! Go templates of `--format`, as in Docker and podman.
 
 mod fields;
+mod time;
 
 use std::sync::Arc;
 
 use cni::Error;
 use gotmpl::{MissingKey, Template, TemplateError, Value as GoValue};
+use regex_lite::Regex;
 use serde_json::{Map, Value};
 
 use crate::output::Style;
-pub(crate) use fields::go_time;
+pub(crate) use time::go_time;
 
 /// The field with the labels of an object. In a template, it is a function.
 pub(crate) const LABEL: &str = "Label";
@@ -17,6 +19,14 @@ pub(crate) const LABEL: &str = "Label";
 const TABLE: &str = "table";
 /// The fields that Docker's `table` prints.
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
+/// What Go does with the types of Docker's fields, as patterns and their replacements. The template engine has neither methods nor
+/// structures.
+const REPLACEMENTS: [(&str, &str); 4] = [
+    (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
+    (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
+    (r"json\s+((?:\$\w*)?\.Created)\b", "json (timeRFC3339 $1)"),
+    (r"(\{\{-?\s*)((?:\$\w*)?\.ConfigFrom)(\s*-?\}\})", r#"${1}printf "{%s}" $2.Network$3"#),
+];
 
 /// A parsed `--format`.
 pub(crate) struct Format {
@@ -46,7 +56,8 @@ impl Format {
             .replace(".Label \"", "call .Label \"")
             .replace(".Label `", "call .Label `")
             .replace("$call ", "call $");
-        let text = text.replace("json .Created}", &format!("json .{}}}", fields::CREATED));
+        let replacements = REPLACEMENTS.iter().filter_map(|(pattern, new)| Some((Regex::new(pattern).ok()?, *new)));
+        let text = replacements.fold(text, |text, (pattern, new)| pattern.replace_all(&text, new).into_owned());
         let parse = |missing_key| {
             let template = functions(Template::new("--format")).missing_key(missing_key);
             template.parse(&text).map_err(|error| invalid(&error))
@@ -133,6 +144,17 @@ fn functions(template: Template) -> Template {
         .func("upper", text(str::to_uppercase))
         .func("lower", text(str::to_lowercase))
         .func("title", text(title))
+        .func("timeRFC3339", text(time::rfc3339))
+        .func("timeUnix", |arguments| {
+            // In the headings of a table, the time is the name of the field.
+            let created = argument(arguments, 0);
+            let is_time = time::format(&created.to_string(), "").is_some();
+            Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
+        })
+        .func("timeFormat", |arguments| {
+            let (created, layout) = (argument(arguments, 0).to_string(), argument(arguments, 1).to_string());
+            Ok(GoValue::String(time::format(&created, &layout).unwrap_or(created).into()))
+        })
         .func("join", |arguments| {
             let GoValue::List(parts) = argument(arguments, 0) else {
                 return Err(TemplateError::Exec("join: expected a list".into()));
@@ -184,12 +206,9 @@ fn json(value: &GoValue) -> Value {
         GoValue::String(value) => (**value).into(),
         GoValue::List(values) => values.iter().map(json).collect(),
         GoValue::Map(members) => {
-            let printed = members.iter().filter(|(name, value)| fields::is_printed(name, value));
+            let printed = members.iter().filter(|(_, value)| !value.is_function());
             let mut object: Map<String, Value> = printed.map(|(name, value)| (name.to_string(), json(value))).collect();
-            if let Some(created) = object.remove(fields::CREATED) {
-                object.insert("Created".into(), created);
-                object.remove("ID");
-            }
+            fields::remove(&mut object);
             object.into()
         }
         _ => Value::Null,
