@@ -197,3 +197,9 @@ impl TestHost {
 pub(crate) fn has_link(sandbox: &Sandbox, name: &str) -> bool {
     sandbox.try_run(&format!("ip link show {name}")).status.success()
 }
+
+/// Checks that a sandbox reaches an address if `is_reached`, and otherwise that it does not.
+#[track_caller]
+pub(crate) fn assert_reaches_if(is_reached: bool, sandbox: &Sandbox, address: &str) {
+    if is_reached { sandbox.assert_reaches(address) } else { sandbox.assert_cannot_reach(address) }
+}

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::test_host::TestHost;
+use crate::test_host::{TestHost, assert_reaches_if};
 
 /// The addresses in a result of ADD.
 pub(super) fn addresses(result: &Value) -> Vec<String> {
@@ -81,11 +81,18 @@ pub(super) fn families() {
 
 pub(super) fn internal() {
     let host = TestHost::new();
-    let _outside = host.outside();
+    let outside = host.outside();
+    outside.run("ip route add 10.7.0.0/24 via 198.51.100.1");
     let one = host.sandbox("one");
-    host.cnm("network create --internal n");
-    host.cnm("connect n one");
-    one.assert_cannot_reach("198.51.100.2");
+    for (option, is_reached) in [("", true), ("--internal", false)] {
+        host.cnm(&format!("network create --subnet 10.7.0.0/24 {option} n"));
+        host.cnm("connect n one");
+        one.assert_reaches("10.7.0.1");
+        // The host must drop the packets, also if the container has a route.
+        one.run("ip route replace default via 10.7.0.1");
+        assert_reaches_if(is_reached, &one, "198.51.100.2");
+        host.cnm("network rm --force n");
+    }
 }
 
 /// The driver is any CNI plugin, and `-o` has its keys.
@@ -229,7 +236,7 @@ pub(super) fn routes_without_gateway() {
     host.cnm("connect open one");
     let assert_reached = |expected: [bool; 2]| {
         for (address, is_reached) in ["198.51.100.2", "2001:db8:51::2"].into_iter().zip(expected) {
-            if is_reached { one.assert_reaches(address) } else { one.assert_cannot_reach(address) }
+            assert_reaches_if(is_reached, &one, address);
         }
     };
     assert_reached([true, true]);

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::create::addresses;
-use crate::test_host::{TestHost, has_link};
+use crate::test_host::{TestHost, assert_reaches_if, has_link};
 
 pub(super) fn mtu() {
     let host = TestHost::new();
@@ -63,10 +63,14 @@ pub(super) fn masquerading() {
 pub(super) fn icc() {
     let host = TestHost::new();
     let (one, _two) = (host.sandbox("one"), host.sandbox("two"));
-    host.cnm("network create --subnet 10.7.0.0/24 -o com.docker.network.bridge.enable_icc=false n");
-    host.cnm("connect n one");
-    host.cnm("connect n two");
-    one.assert_cannot_reach("10.7.0.3");
+    for icc in [true, false] {
+        host.cnm(&format!("network create --subnet 10.7.0.0/24 -o com.docker.network.bridge.enable_icc={icc} n"));
+        host.cnm("connect n one");
+        host.cnm("connect n two --ip 10.7.0.3");
+        one.assert_reaches("10.7.0.1");
+        assert_reaches_if(icc, &one, "10.7.0.3");
+        host.cnm("network rm --force n");
+    }
 }
 
 pub(super) fn isolate() {
@@ -157,12 +161,17 @@ pub(super) fn macvlan() {
     let one = host.sandbox("one");
     let lan = "--subnet 198.51.100.0/24 --gateway 198.51.100.2 --ip-range 198.51.100.128/25";
     for name in ["mode", "macvlan_mode"] {
-        host.cnm(&format!("network create -d macvlan -o parent=uplink -o {name}=private -o bclim=-1 {lan} n"));
+        host.cnm(&format!("network create -d macvlan -o parent=uplink -o {name}=private -o bclim=5 {lan} n"));
         host.cnm("connect n one");
         assert_eq!(one.json("ip -j -d link show eth0")[0]["linkinfo"]["info_data"]["mode"], json!("private"));
+        assert_eq!(host.cnm_json("inspect n")[0]["Plugins"][0]["bclim"], 5);
         outside.assert_reaches("198.51.100.128");
         host.cnm("network rm --force n");
     }
+    host.cnm("network create -o mode=managed --interface-name br7 --subnet 10.7.0.0/24 n");
+    host.cnm("connect n one");
+    assert!(host.run("ip address show br7").contains("10.7.0.1/24"), "the host creates the bridge, and is the gateway");
+    host.cnm("network rm --force n");
     let unmanaged = format!("network create -o mode=unmanaged --interface-name br-lan {lan} n");
     // podman needs the bridge only when a container starts.
     let created = host.run_cnm(&unmanaged);
@@ -187,30 +196,51 @@ pub(super) fn vni() {
     assert!(host.links().iter().any(|link| link.name == "vx7"));
 }
 
-/// `tc` prints rates in bytes per second.
+/// `tc` prints rates in bytes per second, and bursts in bytes.
 pub(super) fn limits() {
     let host = TestHost::new();
     let _one = host.sandbox("one");
-    host.cnm("network create -o ingressRate=100M -o egressRate=20000k -o egressBurst=8M n");
-    host.cnm("connect n one");
-    let limits = host.json("tc -j qdisc show");
-    let limits: Vec<&serde_json::Value> = limits
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|one| one["kind"] == "tbf")
-        .map(|one| &one["options"]["rate"])
-        .collect();
-    assert_eq!(limits, [&json!(12_500_000), &json!(2_500_000)]);
-    host.cnm("check n one");
+    for (options, bursts) in
+        [("", [12_500_000, 2_500_000]), ("-o ingressBurst=4M -o egressBurst=8M", [500_000, 1_000_000])]
+    {
+        host.cnm(&format!("network create -o ingressRate=100M -o egressRate=20000k {options} n"));
+        host.cnm("connect n one");
+        let qdiscs = host.json("tc -j qdisc show");
+        let limits = qdiscs.as_array().unwrap().iter().filter(|one| one["kind"] == "tbf");
+        let limits: Vec<_> = limits.map(|one| json!([one["options"]["rate"], one["options"]["burst"]])).collect();
+        assert_eq!(limits, [json!([12_500_000, bursts[0]]), json!([2_500_000, bursts[1]])]);
+        host.cnm("check n one");
+        host.cnm("network rm --force n");
+    }
 }
 
-/// What they do between hosts is tested with `overlay-agent`.
+/// What they do between hosts is tested with `overlay-agent`. Here, the plugins get them.
 pub(super) fn overlay() {
     let host = TestHost::new();
     let _outside = host.outside();
-    for option in ["ingress", "encrypted"] {
-        let id = host.cnm(&format!("network create -d overlay -o {option} {option}"));
-        eprintln!("{id} {}", host.cnm(&format!("network inspect {option}")));
+    for (option, expected) in [("ingress", &["vxlan-overlay", "portmap"][..]), ("encrypted", &["vxlan-overlay"])] {
+        for (value, expected) in [("", expected), ("=false", &[])] {
+            host.cnm(&format!("network create -d overlay -o {option}{value} n"));
+            let shown = host.cnm_json("inspect n");
+            let plugins = shown[0]["Plugins"].as_array().unwrap().iter().filter(|plugin| plugin[option] == true);
+            assert_eq!(plugins.map(|plugin| plugin["type"].as_str().unwrap()).collect::<Vec<_>>(), expected);
+            host.cnm("network rm --force n");
+        }
     }
+}
+
+/// podman passes the option to its driver with a container.
+pub(super) fn host_interface_name() {
+    let host = TestHost::new();
+    let one = host.sandbox("one");
+    let request = json!({
+        "container_id": "0123456789ab", "container_name": "one",
+        "network": {"name": "n", "id": "0123", "subnets": [{"subnet": "10.7.0.0/24"}]},
+        "network_options": {"interface_name": "eth0", "options": {"host_interface_name": "to-one"}},
+    });
+    host.write_file("/run/request", request.to_string());
+    host.run(&format!("ln -s {} /run/cnm-bridge", host.plugins().program("cnm").display()));
+    host.write_file("/run/setup", format!("/run/cnm-bridge setup {} </run/request", one.path()));
+    host.run("sh /run/setup");
+    assert_eq!(host.json("ip -j link show to-one")[0]["ifindex"], one.json("ip -j link show eth0")[0]["link_index"]);
 }

@@ -96,6 +96,7 @@ const DRIVERS: &[Case] = &[
     (&["ingressRate", "egressRate", "ingressBurst", "egressBurst"], Works(drivers::limits)),
     (&["com.docker.network.container_iface_prefix"], Works(drivers::interface_prefix)),
     (&["mode", "macvlan_mode", "parent", "bclim"], Works(drivers::macvlan)),
+    (&["host_interface_name"], Works(drivers::host_interface_name)),
     (&["vlan"], WorksWith(Feature::VlanFiltering, vm::vlan)),
     (&["vrf"], WorksWith(Feature::Vrf, vm::vrf)),
     (&["ipvlan_mode", "ipvlan_flag"], WorksWith(Feature::Ipvlan, vm::ipvlan)),
