@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cni::json::{Json, Node};
 use cni::{Code, Error, Version};
-pub(crate) use metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
+pub(crate) use metadata::{CNM, CREATED_BY, DOCKER_ID, IPAM_OPTIONS, PODMAN_ID};
 use serde_json::{Value, json};
 
 /// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces them.
@@ -15,6 +15,9 @@ const BUILT_IN: [&str; 3] = [
     include_str!("../../conf-examples/host.conflist"),
     include_str!("../../conf-examples/none.conflist"),
 ];
+
+/// The name of `docker run --network` for the default network. No new network can have it.
+pub(crate) const PREDEFINED: &str = "default";
 
 /// A network: a list of plugins with a name.
 #[derive(Debug, Clone, PartialEq)]
@@ -125,6 +128,11 @@ impl Network {
             Error::new(Code::IncompatibleVersion, msg)
                 .with_details(format!("change it to one of these: {}", known.join(", ")))
         })
+    }
+
+    /// The configuration of the network's IPAM plugin.
+    pub(crate) fn ipam(&self) -> Option<Node<'_>> {
+        self.plugins.iter().find_map(Plugin::ipam)
     }
 
     /// The objects with a `subnet` in the configurations of the IPAM plugins.

@@ -4,15 +4,18 @@ use std::net::IpAddr;
 
 use cni::json::Node;
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+use model::interface::first_address;
 use serde_json::{Map, Value, json};
 
 use crate::cache::{Attachment, NetnsState};
 use crate::configuration::Network;
 use crate::container;
 use crate::id::{hash, short_id};
-use crate::new_network::AUX_ADDRESSES;
+use crate::new_network::{AUX_ADDRESSES, static_addresses};
 use crate::template::{LABEL, go_time};
 
+/// Docker's name of its own IPAM driver.
+const DEFAULT_IPAM: &str = "default";
 /// Plugins whose networks connect several hosts. Their scope is "cluster", that of others "local".
 const CLUSTER_DRIVERS: [&str; 10] = [
     "vxlan-overlay",
@@ -49,8 +52,21 @@ fn is_internal(network: &Network) -> bool {
     Node::root(&network.plugins[0].conf).flag("internal").unwrap_or_default()
 }
 
-fn has_family(network: &Network, v6: bool) -> bool {
-    network.subnets().iter().any(|subnet| subnet.contains(':') == v6)
+/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not tell, as with DHCP, it is IPv4.
+pub(crate) fn has_family(network: &Network, v6: bool) -> bool {
+    let configs = ipam_configs(network);
+    if configs.is_empty() {
+        return !v6 && ipam_driver(network) != DEFAULT_IPAM;
+    }
+    configs.iter().filter_map(|config| config["Subnet"].as_str()).any(|subnet| subnet.contains(':') == v6)
+}
+
+/// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.
+fn ipam_driver(network: &Network) -> &str {
+    match network.ipam().and_then(|ipam| ipam.text("type").ok()?) {
+        None | Some("host-local" | "host-local-ipam") => DEFAULT_IPAM,
+        Some(other) => other,
+    }
 }
 
 /// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown without root.
@@ -86,9 +102,9 @@ pub(crate) fn details(network: &Network, endpoints: Option<&[&Attachment]>) -> V
         "EnableIPv4": has_family(network, false),
         "EnableIPv6": has_family(network, true),
         "IPAM": {
-            "Driver": "default",
-            "Options": {},
-            "Config": ipam_configs(&network.ranges()),
+            "Driver": ipam_driver(network),
+            "Options": metadata.ipam_options,
+            "Config": ipam_configs(network),
         },
         "Internal": is_internal(network),
         "Attachable": true,
@@ -127,29 +143,43 @@ fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
 }
 
 /// One entry for each subnet. It has several ranges if containers do not get some addresses between them.
-fn ipam_configs(ranges: &[Node<'_>]) -> Vec<Value> {
+fn ipam_configs(network: &Network) -> Vec<Value> {
+    let ranges = network.ranges();
     let is_same = |one: &Node<'_>, other: &Node<'_>| one.text("subnet").ok() == other.text("subnet").ok();
     let mut configs = Vec::new();
     for (at, range) in ranges.iter().enumerate() {
         if !ranges[..at].iter().any(|earlier| is_same(earlier, range)) {
             let last = ranges.iter().rev().find(|other| is_same(other, range));
-            configs.push(ipam_config(range, last.unwrap_or(range)));
+            configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
+    }
+    for (address, gateway) in static_addresses(&json!(network.ipam().map(|ipam| ipam.value()))) {
+        let mut config = json!({"Subnet": address.trunc()});
+        if let Some(gateway) = gateway {
+            config["Gateway"] = json!(gateway);
+        }
+        configs.push(config);
     }
     configs
 }
 
-fn ipam_config(range: &Node<'_>, last: &Node<'_>) -> Value {
-    let text = |key: &str| range.text(key).ok().flatten();
-    let mut config = json!({"Subnet": text("subnet")});
-    if let Some(gateway) = text("gateway") {
+fn ipam_config(network: &Network, range: &Node<'_>, last: &Node<'_>) -> Value {
+    let mut config = json!({"Subnet": range.text("subnet").ok().flatten()});
+    let subnet = range.cidr("subnet").ok().flatten();
+    // The default of host-local. Each host of an overlay has its own gateway.
+    let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
+    if let Some(gateway) = range.ip("gateway").ok().flatten().or_else(|| first_address(subnet?).filter(|_| has_default))
+    {
         config["Gateway"] = json!(gateway);
     }
     if let Some(addresses) = ip_range(range, last) {
         config["IPRange"] = json!(addresses);
     }
-    if let Ok(Some(addresses)) = range.get(AUX_ADDRESSES) {
-        config["AuxiliaryAddresses"] = json!(addresses.value());
+    let addresses = network.ipam().and_then(|ipam| ipam.object(AUX_ADDRESSES).ok()?);
+    for (name, address) in addresses.iter().flat_map(|addresses| addresses.entries().unwrap_or_default()) {
+        if address.as_ip().is_ok_and(|address| subnet.is_some_and(|subnet| subnet.contains(&address))) {
+            config["AuxiliaryAddresses"][name] = json!(address.value());
+        }
     }
     config
 }

@@ -7,10 +7,9 @@ use ipnet::IpNet;
 use model::Mac;
 
 use crate::cache::Object;
-use crate::new_network::{Driver, Route};
-use crate::runtime::Runtime;
+use crate::new_network::Route;
 
-/// The keys and values of `--args`. clap would treat a plain `Vec` as an option that can be repeated.
+/// The keys and values in one argument. clap would treat a plain `Vec` as an option that can be repeated.
 pub(crate) type KeyValues = Vec<(String, String)>;
 
 /// Parses `KEY=VALUE;KEY=VALUE`. A semicolon at the end is ignored.
@@ -31,7 +30,7 @@ pub(super) fn parse_capabilities(text: &str) -> Result<Object, String> {
 }
 
 /// Parses a MAC address that an interface can have.
-pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
+pub(crate) fn parse_mac(text: &str) -> Result<Mac, String> {
     match text.parse() {
         Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
         Ok(_) => Err("an interface cannot have a multicast address: the first byte must be even, like 02".into()),
@@ -47,30 +46,6 @@ pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
 /// First and last address of an IP range.
 pub(crate) type IpRange = (IpAddr, IpAddr);
 
-/// Parses the name of a network driver: one of Docker's, or an installed CNI plugin.
-pub(super) fn parse_driver(text: &str) -> Result<Driver, String> {
-    if let Some(driver) = Driver::ALL.into_iter().find(|driver| driver.name() == text) {
-        return Ok(driver);
-    }
-    match text {
-        "host" | "none" | "null" => {
-            Err("the networks host and none already exist; connect containers to them".to_owned())
-        }
-        // The name lives as long as the process, which has only one.
-        _ if Runtime::from_environment().has_plugin(text) => Ok(Driver::Plugin(text.to_owned().leak())),
-        _ => Err(format!("expected {}, or a CNI plugin that is installed", Driver::ALL.map(Driver::name).join(", "))),
-    }
-}
-
-/// Parses the name of an IPAM driver: an installed plugin. `host-local` is podman's name of the default one.
-pub(super) fn parse_ipam_driver(text: &str) -> Result<String, String> {
-    match text {
-        "default" | "host-local" | "none" | "dhcp" => Ok(text.to_owned()),
-        _ if Runtime::from_environment().has_plugin(text) => Ok(text.to_owned()),
-        _ => Err("expected default, dhcp or none, or an IPAM plugin that is installed".into()),
-    }
-}
-
 /// Parses the name and the address of `--aux-address`.
 pub(super) fn parse_aux_address(text: &str) -> Result<(String, IpAddr), String> {
     let parse = || text.split_once('=').and_then(|(name, address)| Some((name.to_owned(), address.parse().ok()?)));
@@ -83,6 +58,17 @@ pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
     if key.is_empty() { Err("expected KEY=VALUE".into()) } else { Ok((key.to_owned(), value.to_owned())) }
 }
 
+/// Parses `KEY=VALUE,KEY=VALUE` as a line of CSV, like Docker: commas between double quotes belong to the value.
+pub(super) fn parse_csv_options(text: &str) -> Result<KeyValues, String> {
+    let mut is_quoted = false;
+    let is_separator = |letter: char| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    };
+    let options = text.split(is_separator).map(|field| parse_key_value(field.replace('"', "").trim())).collect();
+    if is_quoted { Err("a double quote is missing".into()) } else { options }
+}
+
 /// Parses a range of addresses: `10.7.0.128/25` or `10.7.0.20-10.7.0.99`.
 pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
     let parse = || match text.split_once('-') {
@@ -92,15 +78,18 @@ pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
     parse().ok_or_else(|| "expected a range like 10.7.0.128/25 or 10.7.0.20-10.7.0.99".to_owned())
 }
 
-/// Parses `SUBNET,GATEWAY[,METRIC]`.
+/// Parses `SUBNET,GATEWAY[,METRIC]`. A type of route can be in the place of the gateway.
 pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     let parse = || {
         let mut parts = text.split(',');
-        let (destination, gateway) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (destination, gateway) = (parts.next()?.parse().ok()?, parts.next()?);
+        let gateway = if Route::TYPES_WITHOUT_GATEWAY.contains(&gateway) { None } else { Some(gateway.parse().ok()?) };
         let metric = parts.next().map(str::parse).transpose().ok()?;
         parts.next().is_none().then_some(Route { destination, gateway, metric })
     };
-    parse().ok_or_else(|| "expected a route like 10.9.0.0/16,10.7.0.2 or 10.9.0.0/16,10.7.0.2,100".to_owned())
+    parse().ok_or_else(|| {
+        "expected a route like 10.9.0.0/16,10.7.0.2 or 10.9.0.0/16,10.7.0.2,100 or 10.9.0.0/16,unreachable".to_owned()
+    })
 }
 
 /// Parses the scope of a network.

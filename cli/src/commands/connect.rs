@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::arguments::{AttachmentArguments, ConnectArguments, DisconnectArguments};
 use crate::cache::{Attachment, NetnsState, attached_to};
 use crate::commands::endpoint_options::DriverOptions;
-use crate::commands::gateway_order::order_gateways;
+use crate::commands::gateway_order::GatewayOrder;
+use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::host_ports::check_host_ports;
 use crate::commands::refused_packets::check_forwarding;
 use crate::commands::remove::container_text;
@@ -31,7 +32,7 @@ use crate::unknown_keys;
 /// # Errors
 /// Any failure. Then everything that was done is undone.
 pub(crate) fn connect(runtime: &Runtime, arguments: &ConnectArguments, style: Style) -> Result<Output, Error> {
-    let options = DriverOptions::parse(&arguments.driver_opt)?;
+    let options = DriverOptions::parse(&arguments.driver_opt.concat())?;
     let mut arguments = arguments.clone();
     arguments.attachment.ifname = arguments.attachment.ifname.or_else(|| options.ifname.clone());
     arguments.mac_address = arguments.mac_address.or(options.mac);
@@ -63,8 +64,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: &ConnectArguments, style: St
         check_host_ports(mappings, default_host_ip(&network))?;
     }
     let result = attach(runtime, &network, &attachment, has_interface)?;
-    let of_sandbox = attachments.iter().filter(|other| request.sandbox.is_at(&other.netns) && other.ifname != ifname);
-    order_gateways(&request.sandbox, &of_sandbox.chain([&attachment]).collect::<Vec<_>>()).or_else(|error| {
+    GatewayOrder::of(&attachment, &attachments).map_or(Ok(()), |order| order.apply()).or_else(|error| {
         detach(runtime, &attachment)?;
         Err(error)
     })?;
@@ -154,6 +154,18 @@ fn add_settings(
         network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|accepted| accepted == capability))
     };
     let Attachment { args, capabilities, .. } = attachment;
+    for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
+        let advice = if capability == "portMappings" {
+            "to publish ports, use a network with the plugin portmap, as `cnm network create NAME` creates it"
+                .to_owned()
+        } else {
+            format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
+        };
+        eprintln!(
+            "warning: --cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
+            network.name
+        );
+    }
     let mut add_argument = |key: &str, value: &str| {
         // Without IgnoreUnknown, plugins that do not know the key fail.
         for (key, value) in [(key, value), ("IgnoreUnknown", "1")] {
@@ -280,14 +292,22 @@ pub(crate) fn disconnect(
 pub(crate) fn check(runtime: &Runtime, arguments: &AttachmentArguments, style: Style) -> Result<Output, Error> {
     let request = Request::new(runtime, arguments)?;
     let (network, sandbox) = (&request.network, &arguments.sandbox);
-    let Some(attachment) = request.find_attachment(&runtime.attachments()?, "check")? else {
+    let attachments = runtime.attachments()?;
+    let Some(attachment) = request.find_attachment(&attachments, "check")? else {
         let ifname = arguments.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
         let command = format!("cnm connect {network} {sandbox} --ifname {ifname}");
         return Err(request.not_connected(ifname).with_details(format!("connect it with `{command}`")));
     };
     let connected_to = network_of(runtime, &attachment)?;
     let is_checked = PluginChain::new(runtime, &connected_to, &attachment)?.check()?;
+    if is_checked
+        && let Some(order) = GatewayOrder::of(&attachment, &attachments)
+        && let Some(difference) = order.find_difference()?
+    {
+        return Err(difference.with_details("`cnm repair` restores the order"));
+    }
     check_forwarding(&connected_to)?;
+    check_host_addresses(&connected_to)?;
     let ifname = &attachment.ifname;
     let text = if is_checked {
         style.green(&format!("{ifname} of {sandbox} is connected to {network}, and nothing has changed"))

@@ -1,33 +1,54 @@
 //! `cnm network create`: writes the file of a new network.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use cni::{Code, Error};
 use serde_json::{Value, json};
 
 use crate::arguments::CreateArguments;
+use crate::commands::host_addresses::check_host_addresses;
 use crate::commands::ingress;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
-use crate::configuration::{CNM, CREATED_BY, Network, new_file};
+use crate::configuration::{CNM, CREATED_BY, IPAM_OPTIONS, Network, PREDEFINED, new_file};
 use crate::mtu;
-use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
-use crate::new_network::options::{add_defaults, families, json_or_text};
-use crate::new_network::{self, Driver, NewNetwork, NewSubnet, cluster, exclude_addresses};
+use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
+use crate::new_network::defaults::{Choices, Defaults};
+use crate::new_network::options::{families, json_or_text};
+use crate::new_network::{Driver, NewNetwork, NewSubnet, add_routes, cluster};
 use crate::output::Output;
 use crate::runtime::Runtime;
 use crate::settings::Settings;
-use crate::unknown_keys;
-
-/// The name of `docker run --network` for the default network.
-const PREDEFINED: &str = "default";
 
 /// Creates a network and prints its id, like Docker.
 ///
 /// # Errors
 /// If the name or a subnet is used, or the network is not valid. Then nothing has changed.
 pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<Output, Error> {
+    let interface_option = arguments.driver.interface_option();
+    let interface = arguments.interface_name.iter().map(|name| (interface_option.to_owned(), name.clone()));
+    let mut options = arguments.options.iter().cloned().chain(interface).collect();
+    let defaults = Settings::read()?.network_options(arguments.driver.name())?;
+    let defaults = Defaults::add(&choices(arguments, &options)?, &mut options, defaults);
+    create_with_options(runtime, arguments, options, &defaults).map_err(|error| {
+        // Errors have the words of the command line, not those of the configuration.
+        let mut error = defaults.explain(error);
+        if arguments.interface_name.is_some() {
+            error.msg = error.msg.replace(&format!("option {interface_option}"), "--interface-name");
+        }
+        error.details = error.details.replace("add \"internal\": true", "add --internal");
+        error
+    })
+}
+
+/// Creates a network whose driver has these `options`. Some of them are `defaults`.
+fn create_with_options(
+    runtime: &Runtime,
+    arguments: &CreateArguments,
+    options: BTreeMap<String, String>,
+    defaults: &Defaults,
+) -> Result<Output, Error> {
     let CreateArguments { name, ignore, .. } = arguments;
-    let options = driver_options(arguments)?;
     let driver = arguments.driver.with_mode(&options)?;
     cni::validate_network_name(name)?;
     if name == PREDEFINED {
@@ -57,13 +78,18 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
         labels: arguments.label.iter().cloned().collect(),
     };
     cluster::take_over(&mut new);
-    new.subnets = complete_arguments(runtime, arguments, &new, &networks)?;
+    let from_options = families(&new.options)?;
+    let families = [arguments.ipv4.or(from_options[0]), arguments.ipv6.or(from_options[1])];
+    let arguments = &without_unused_addresses(arguments, families);
+    new.subnets = complete_arguments(runtime, arguments, &new, families, &networks)?;
     let mut conflist = new.conflist_with_ipam(other_ipam(arguments))?;
-    let driver_plugin = &mut conflist["plugins"][0];
-    exclude_addresses(driver_plugin, &arguments.aux_address)?;
-    add_ipam_options(driver_plugin, arguments)?;
-    add_routes(&mut conflist, arguments)?;
+    if !arguments.aux_address.is_empty() {
+        new.exclude_addresses(&mut conflist["plugins"][0]["ipam"], &arguments.aux_address)?;
+    }
+    add_ipam_options(&mut conflist, arguments)?;
+    add_routes(&mut conflist, &arguments.route)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    check_bursts(&conflist)?;
     conflist[CREATED_BY] = json!(CNM);
     // Without it, CRI-O disconnects the containers of all other runtimes when it starts.
     conflist["disableGC"] = json!(true);
@@ -75,18 +101,17 @@ pub(crate) fn create(runtime: &Runtime, arguments: &CreateArguments) -> Result<O
     new_file::check_order(&runtime.configurations, &file)?;
     let network = Network::from_saved(conflist.to_string().as_bytes(), &runtime.configurations)?;
     check_bridge(&network, &networks)?;
-    if !arguments.ipam_opt.is_empty() || matches!(driver, Driver::Plugin(_)) {
-        // These keys are not in the table of options, so a misspelt one has not been found yet.
-        unknown_keys::warn(runtime, &network);
-    }
     match check_plugins(runtime, &network) {
         Err(error) if is_invalid_configuration(&error) => return Err(error),
         Err(error) if error.code == Code::LimitedConnectivity => {
             eprintln!("warning: containers of {name} have limited connectivity: {error}");
         }
         // Something is missing that can be installed or started later, such as overlay-agent.
-        Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {error}"),
+        Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {}", defaults.explain(error)),
         Ok(_) => {}
+    }
+    if let Err(error) = check_host_addresses(&network) {
+        eprintln!("warning: {}", defaults.explain(error));
     }
     new_file::write(&file, &conflist)?;
     let network = Network { file, ..network };
@@ -104,47 +129,53 @@ fn output(network: &Network) -> Output {
     Output::new(format!("{id}\n"), json!({"id": id, "name": network.name, "file": network.file}))
 }
 
-/// The options of `-o`, `--interface-name` as the driver's option for it, and those of `default-network-opts`.
-fn driver_options(arguments: &CreateArguments) -> Result<BTreeMap<String, String>, Error> {
-    let driver = arguments.driver;
-    let interface = arguments.interface_name.iter().map(|name| (driver.interface_option().to_owned(), name.clone()));
-    let mut options = arguments.options.iter().cloned().chain(interface).collect();
-    add_defaults(driver.with_mode(&options)?, &mut options, Settings::read()?.network_options(driver.name()));
-    Ok(options)
+/// What the command line says about the network. `options` are those of the driver.
+fn choices(arguments: &CreateArguments, options: &BTreeMap<String, String>) -> Result<Choices, Error> {
+    let has_subnet = |v6: bool| arguments.subnet.iter().any(|subnet| subnet.addr().is_ipv6() == v6);
+    Ok(Choices {
+        driver: arguments.driver.with_mode(options)?,
+        internal: arguments.internal,
+        dhcp: arguments.ipam_driver == "dhcp",
+        other_ipam: other_ipam(arguments),
+        families: [arguments.ipv4.is_some() || has_subnet(false), arguments.ipv6.is_some() || has_subnet(true)],
+    })
 }
 
 /// The configuration of an IPAM plugin whose addresses `cnm` does not describe. `None` for `host-local` and `dhcp`.
 fn other_ipam(arguments: &CreateArguments) -> Option<Value> {
     let kind = arguments.ipam_driver.as_str();
-    (!matches!(kind, "default" | "host-local" | "none" | "dhcp")).then(|| json!({"type": kind}))
+    let mut ipam = json!({"type": kind});
+    arguments.ipam_opt.iter().for_each(|(key, value)| ipam[key] = json_or_text(value));
+    (!matches!(kind, "default" | "host-local" | "none" | "dhcp")).then_some(ipam)
 }
 
 /// Adds the keys of `--ipam-opt`.
-fn add_ipam_options(plugin: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
-    if plugin["ipam"].is_null() && !arguments.ipam_opt.is_empty() {
+fn add_ipam_options(conflist: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
+    if conflist["plugins"][0]["ipam"].is_null() && !arguments.ipam_opt.is_empty() {
         return Err(Error::config("--ipam-opt: containers of this network have no addresses")
             .with_details("leave out --ipam-opt, or --ipam-driver none"));
     }
-    arguments.ipam_opt.iter().for_each(|(key, value)| plugin["ipam"][key] = json_or_text(value));
+    // The configuration of another plugin has them already, and default routes among them.
+    let is_added = other_ipam(arguments).is_some();
+    for (key, value) in &arguments.ipam_opt {
+        conflist["args"][IPAM_OPTIONS][key] = json!(value);
+        if !is_added {
+            conflist["plugins"][0]["ipam"][key] = json_or_text(value);
+        }
+    }
     Ok(())
 }
 
-/// Adds the routes of `--route`.
-fn add_routes(conflist: &mut Value, arguments: &CreateArguments) -> Result<(), Error> {
-    if arguments.route.is_empty() {
-        return Ok(());
-    }
-    let ipam = &mut conflist["plugins"][0]["ipam"];
-    if ipam.is_null() {
-        return Err(Error::config("--route: containers of this network have no addresses, so they cannot have routes")
-            .with_details("leave out --route, or --ipam-driver none"));
-    }
-    if arguments.ipam_driver == "dhcp" {
-        return Err(Error::config("--route: with --ipam-driver dhcp, the routes are those of the DHCP server")
-            .with_details("leave out --route"));
-    }
-    new_network::add_routes(ipam, &arguments.route);
-    Ok(())
+/// The arguments without the addresses in subnets of a family that is switched off.
+fn without_unused_addresses(arguments: &CreateArguments, families: [Option<bool>; 2]) -> CreateArguments {
+    let is_used = |address: &IpAddr| {
+        !is_switched_off(families, *address) || arguments.subnet.iter().all(|subnet| !subnet.contains(address))
+    };
+    let mut arguments = arguments.clone();
+    arguments.gateway.retain(is_used);
+    arguments.ip_range.retain(|(first, _)| is_used(first));
+    arguments.aux_address.retain(|(_, address)| is_used(address));
+    arguments
 }
 
 /// Adds the gateways and ranges of the command line to the subnets, and a free subnet for each family that has none.
@@ -152,19 +183,21 @@ fn complete_arguments(
     runtime: &Runtime,
     arguments: &CreateArguments,
     new: &NewNetwork,
+    families: [Option<bool>; 2],
     networks: &[Network],
 ) -> Result<Vec<NewSubnet>, Error> {
-    let from_options = families(&new.options)?;
-    let (ipv4, ipv6) = (arguments.ipv4.or(from_options[0]), arguments.ipv6.or(from_options[1]));
+    let [ipv4, ipv6] = families;
     if arguments.ipam_driver == "none" {
         return Ok(Vec::new());
     }
     let has_addresses = !arguments.subnet.is_empty() || !arguments.gateway.is_empty() || !arguments.ip_range.is_empty();
     if other_ipam(arguments).is_some() {
         let kind = &arguments.ipam_driver;
-        if has_addresses {
+        if has_addresses || ipv6 == Some(true) || ipv4 == Some(false) {
             return Err(Error::config(format!("--ipam-driver {kind}: this plugin has its own keys for addresses"))
-                .with_details("use --ipam-opt KEY=VALUE instead of --subnet, --gateway and --ip-range"));
+                .with_details(
+                    "use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6",
+                ));
         }
         return Ok(Vec::new());
     }
@@ -175,7 +208,7 @@ fn complete_arguments(
         }
         return Ok(Vec::new());
     }
-    let mut subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), [ipv4, ipv6], networks)?;
+    let mut subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks)?;
     assign_gateways_and_ranges(arguments, &mut subnets)?;
     Ok(subnets)
 }

@@ -1,13 +1,17 @@
 //! What a new network must not have in common with others, and what its user has not chosen.
 
+use std::net::IpAddr;
+
 use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use model::Family;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::configuration::Network;
-use crate::new_network::{Driver, NewSubnet, dns_plugin};
+use crate::mtu;
+use crate::new_network::options::LIMITS;
+use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::subnets::{self, Pools, UsedSubnet, derived_overlay_subnet, derived_ula, find_overlap};
 
@@ -39,6 +43,25 @@ pub(crate) fn check_bridge(new: &Network, networks: &[Network]) -> Result<(), Er
     }
 }
 
+/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger than the burst.
+pub(crate) fn check_bursts(conflist: &Value) -> Result<(), Error> {
+    /// The header of an Ethernet frame with a VLAN tag, bytes.
+    const HEADER: u64 = 18;
+    let mtu = conflist["plugins"][0]["mtu"].as_u64().filter(|mtu| *mtu != 0).unwrap_or(mtu::DEFAULT.into());
+    let mut plugins = conflist["plugins"].as_array().into_iter().flatten();
+    let Some(limits) = plugins.find(|plugin| plugin["type"] == BANDWIDTH) else { return Ok(()) };
+    for (rate, key) in LIMITS {
+        let Some((rate, burst)) = limits[rate].as_u64().zip(limits[key].as_u64()) else { continue };
+        // The kernel gets the burst as a time. Rounding takes less than two microseconds of it.
+        let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
+        if rate != 0 && burst < needed {
+            return Err(Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
+                .with_details(format!("use at least {needed}, or leave it out")));
+        }
+    }
+    Ok(())
+}
+
 /// Whether containers can find each other by name: the plugin `dnsname` is installed and has all that it needs.
 pub(crate) fn has_dns(runtime: &Runtime) -> bool {
     let list = json!({"cniVersion": Version::V1_1_0.as_str(), "name": "dns", "plugins": [dns_plugin()]});
@@ -54,7 +77,8 @@ pub(crate) fn has_dns(runtime: &Runtime) -> bool {
 
 /// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
 ///
-/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets.
+/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker, subnets of a
+/// family that is switched off are not used.
 ///
 /// # Errors
 /// If a subnet is used, or there is no free one.
@@ -66,9 +90,13 @@ pub(crate) fn complete_subnets(
     families: [Option<bool>; 2],
     networks: &[Network],
 ) -> Result<Vec<NewSubnet>, Error> {
+    for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| is_switched_off(families, new.subnet.addr())) {
+        let version = if subnet.addr().is_ipv6() { 6 } else { 4 };
+        eprintln!("note: the subnet {subnet} is not used, because IPv{version} is switched off");
+    }
     let mut used = subnets::of_networks(networks, &runtime.configurations);
-    // The subnet of a macvlan or ipvlan network is usually that of the host's own network.
-    if driver.has_bridge() {
+    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the host's LAN.
+    if driver.has_ports() {
         used.extend(subnets::of_host()?);
     }
     let new = |subnet: IpNet| NewSubnet { subnet, gateway: None, range: None };
@@ -81,7 +109,7 @@ pub(crate) fn complete_subnets(
     let wants_v6 = families[1].unwrap_or(has[1]);
     if !wants_v4 && !wants_v6 {
         return Err(Error::config("the network would have neither IPv4 nor IPv6 addresses")
-            .with_details("leave out --ipv4=false, or add --ipv6"));
+            .with_details("leave out --ipv4=false and com.docker.network.enable_ipv4=false, or add --ipv6"));
     }
     if wants_v4 && !has[0] {
         let subnet = free_ipv4_subnet(name, driver, &used)?;
@@ -95,6 +123,11 @@ pub(crate) fn complete_subnets(
     Ok(subnets)
 }
 
+/// Whether the user does not want the family of an address. `families` are those of [`complete_subnets`].
+pub(crate) fn is_switched_off(families: [Option<bool>; 2], address: IpAddr) -> bool {
+    families[Family::of(address) as usize] == Some(false)
+}
+
 fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
     if driver == Driver::Overlay {
         let subnet = derived_overlay_subnet(name);
@@ -105,7 +138,7 @@ fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<I
     }
     let pools = Pools::read()?;
     let subnet = pools.next_free(Family::V4, used);
-    if let Some(subnet) = subnet.filter(|_| !driver.has_bridge()) {
+    if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
         eprintln!("note: containers get addresses of {subnet}; use --subnet for those of the parent's network");
     }
     subnet.ok_or_else(|| {

@@ -1,14 +1,18 @@
 //! The addresses of a new network: the configuration of its IPAM plugin.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cni::Error;
 use ipnet::IpNet;
-use model::Family;
 use model::interface::first_address;
+use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
-use super::{Driver, NewNetwork, NewSubnet, Route, options};
+use super::routes::push;
+use super::{Driver, NewNetwork, NewSubnet, options};
+
+/// The destinations of the default routes of IPv4 and IPv6.
+const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];
 
 impl NewNetwork {
     pub(super) fn has_family(&self, family: Family) -> bool {
@@ -30,12 +34,12 @@ impl NewNetwork {
         }
         let mut ipam = json!({"type": "host-local", "ranges": ranges});
         if !self.internal && options.default_route {
-            let destinations = [("0.0.0.0/0", self.has_family(Family::V4)), ("::/0", self.has_family(Family::V6))];
+            let destinations = DEFAULT_ROUTES.into_iter().zip(Family::BOTH);
             let route = |(destination, _)| match options.metric {
                 Some(metric) => json!({"dst": destination, "priority": metric}),
                 None => json!({"dst": destination}),
             };
-            ipam["routes"] = destinations.into_iter().filter(|(_, has)| *has).map(route).collect();
+            ipam["routes"] = destinations.filter(|(_, family)| self.has_family(*family)).map(route).collect();
         }
         Ok(ipam)
     }
@@ -65,9 +69,7 @@ impl NewNetwork {
         if let Some(gateway) = gateway {
             conf["gateway"] = json!(gateway);
         }
-        // With IPv4 and IPv6, the option is for the subnet that can be divided so.
-        let is_valid = |prefix: &u8| *prefix > subnet.prefix_len() && *prefix + 2 <= subnet.max_prefix_len();
-        if let Some(prefix) = host_prefix.filter(|prefix| range.is_none() && is_valid(prefix)) {
+        if let Some(prefix) = new.host_prefix(host_prefix) {
             conf["hostPrefix"] = json!(prefix);
         }
         if let Some((first, last)) = range {
@@ -93,93 +95,110 @@ impl NewNetwork {
 }
 
 /// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and nerdctl pass.
-pub(super) fn of_dhcp() -> Value {
+pub(super) fn of_dhcp(options: &options::Options) -> Result<Value, Error> {
+    if !options.default_route {
+        return Err(Error::config(
+            "option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server",
+        )
+        .with_details("give them a high metric, so that another network is the gateway: -o metric=1000"));
+    }
     let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
-    json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]})
+    let mut ipam = json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]});
+    if let Some(metric) = options.metric {
+        ipam["priority"] = json!(metric);
+    }
+    Ok(ipam)
 }
 
-/// Adds routes to the configuration of an IPAM plugin.
-pub(crate) fn add_routes(ipam: &mut Value, routes: &[Route]) {
-    for Route { destination, gateway, metric } in routes {
-        let mut entry = json!({"dst": destination, "gw": gateway});
-        if let Some(metric) = metric {
-            entry["priority"] = json!(metric);
-        }
-        match ipam["routes"].as_array_mut() {
-            Some(routes) => routes.push(entry),
-            None => ipam["routes"] = json!([entry]),
-        }
-    }
+/// The addresses in a configuration of the IPAM plugin `static`, with their gateways.
+pub(crate) fn static_addresses(ipam: &Value) -> Vec<(IpNet, Option<IpAddr>)> {
+    let entries = ipam["addresses"].as_array().filter(|_| ipam["type"] == "static").into_iter().flatten();
+    let read = |entry: &Value| {
+        let gateway = entry["gateway"].as_str().and_then(|text| text.parse().ok());
+        Some((entry["address"].as_str()?.parse().ok()?, gateway))
+    };
+    entries.filter_map(read).collect()
 }
 
-/// The key of a range with the names and addresses of `--aux-address`.
-pub(crate) const AUX_ADDRESSES: &str = "auxiliaryAddresses";
-
-/// Keeps containers from getting some addresses (`--aux-address`). As in networks of nerdctl, the ranges end before each of them and begin
-/// again behind it. In a subnet that the hosts of an overlay divide, the plugin does that.
-///
-/// # Errors
-/// If an address is in no subnet, or no address is left.
-pub(crate) fn exclude_addresses(plugin: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
-    let is_overlay = plugin["type"] == Driver::Overlay.plugin();
-    for (name, address) in addresses {
-        // An index would add missing keys.
-        let sets = plugin.pointer_mut("/ipam/ranges").and_then(Value::as_array_mut);
-        let sets = sets.into_iter().flatten().filter_map(Value::as_array_mut);
-        let mut sets = sets.filter(|set| subnet_of(&set[0]).is_some_and(|subnet| subnet.contains(address)));
-        let set = sets.next().ok_or_else(|| {
-            Error::config(format!("--aux-address {address} is not in a subnet of the network"))
-                .with_details("name its subnet with --subnet")
-        })?;
-        // For `cnm network inspect`. Plugins ignore the key.
-        set.iter_mut().for_each(|range| range[AUX_ADDRESSES][name] = json!(address));
-        if is_overlay && set[0]["rangeStart"].is_null() && set[0]["rangeEnd"].is_null() {
-            let excluded = set[0]["exclude"].as_array().cloned().unwrap_or_default();
-            set[0]["exclude"] = excluded.into_iter().chain([json!(address)]).collect();
-            continue;
+/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns all its default
+/// routes. Other plugins have keys that we do not know, but most of them have `routes`.
+pub(super) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
+    for (address, gateway) in static_addresses(ipam) {
+        let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
+        let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
+        // If packets pass the host, it is the gateway.
+        if !is_listed && (gateway.is_some() || driver.has_ports()) {
+            push(&mut ipam["routes"], json!({"dst": destination}));
         }
-        let parts = set.iter().flat_map(|range| split(range, *address)).collect::<Vec<Value>>();
-        if parts.is_empty() {
-            return Err(Error::config(format!("--aux-address {address}: no address is left for containers")));
-        }
-        *set = parts;
     }
+    let routes = ipam.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
+    routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
+}
+
+/// Adds default routes and their `metric` to the configuration of another IPAM plugin than `host-local` and `dhcp`.
+pub(super) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
+    let routes = complete_default_routes(driver, ipam);
+    let Some(metric) = metric else { return Ok(()) };
+    if routes.is_empty() {
+        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route")
+            .with_details("add one, if the plugin has this key: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'"));
+    }
+    routes.into_iter().for_each(|route| route["priority"] = json!(metric));
     Ok(())
 }
 
-fn subnet_of(range: &Value) -> Option<IpNet> {
-    range["subnet"].as_str()?.parse().ok()
-}
+/// The key of `host-local` with the names and addresses of `--aux-address`.
+pub(crate) const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
-/// The parts of a range of `host-local` before and behind an address. The range itself if it does not have the address.
-fn split(range: &Value, address: IpAddr) -> Vec<Value> {
-    let Some(subnet) = subnet_of(range) else { return vec![range.clone()] };
-    let read = |key: &str| range[key].as_str().and_then(|text| text.parse::<IpAddr>().ok());
-    // As in host-local, containers cannot have the first address of a subnet, nor the last one of IPv4.
-    let last = subnet.hosts().next_back().unwrap_or(address);
-    let first = read("rangeStart").or_else(|| first_address(subnet)).unwrap_or(address);
-    let last = read("rangeEnd").unwrap_or(last);
-    if address < first || address > last {
-        return vec![range.clone()];
-    }
-    let part = |key: &str, end: IpAddr| {
-        let mut part = range.clone();
-        part[key] = json!(end);
-        part
-    };
-    let before = (first < address).then(|| neighbour(address, -1)).flatten().map(|end| part("rangeEnd", end));
-    let behind = (address < last).then(|| neighbour(address, 1)).flatten().map(|start| part("rangeStart", start));
-    before.into_iter().chain(behind).collect()
-}
-
-/// The address before (-1) or behind (1) another one.
-fn neighbour(address: IpAddr, offset: i8) -> Option<IpAddr> {
-    match address {
-        IpAddr::V4(address) => {
-            address.to_bits().checked_add_signed(offset.into()).map(|bits| Ipv4Addr::from_bits(bits).into())
+impl NewNetwork {
+    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's IPAM plugin.
+    ///
+    /// # Errors
+    /// If an address is in no subnet, or a host would have it as the gateway of the containers.
+    pub(crate) fn exclude_addresses(&self, ipam: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
+        let host_prefix = options::parse(self.driver, &self.options)?.host_prefix;
+        for (name, address) in addresses {
+            let refuse = |why: &str, advice: &str| {
+                Err(Error::config(format!("--aux-address {address} {why}")).with_details(advice))
+            };
+            let Some(subnet) = self.subnets.iter().find(|new| new.subnet.contains(address)) else {
+                return refuse("is not in a subnet of the network", "name its subnet with --subnet");
+            };
+            if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
+                let advice =
+                    "each host has the first address of its part of the subnet; give the other machine another one";
+                return refuse("is the gateway of a host", advice);
+            }
+            let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
+            if self.driver != Driver::Overlay && self.driver.has_ports() && gateway == Some(*address) {
+                return refuse("is the gateway, which this host has", "choose another --gateway");
+            }
+            if !ipam[AUX_ADDRESSES][name].is_null() {
+                return refuse(&format!("has the name {name}, like another one"), "give each address its own name");
+            }
+            ipam[AUX_ADDRESSES][name] = json!(address);
         }
-        IpAddr::V6(address) => {
-            address.to_bits().checked_add_signed(offset.into()).map(|bits| Ipv6Addr::from_bits(bits).into())
+        Ok(())
+    }
+}
+
+impl NewSubnet {
+    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4 and IPv6, it is for
+    /// the subnet that can be divided so.
+    fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
+        let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
+        option.filter(|prefix| self.range.is_none() && is_valid(prefix))
+    }
+
+    /// The gateway of the host that assigns an address of an overlay. `host_prefix` is the option of this name.
+    fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
+        match self.range {
+            Some((first, _)) if first != self.subnet.network() => Some(first),
+            Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
+            _ => {
+                let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
+                first_address(IpNet::new(address, prefix).ok()?)
+            }
         }
     }
 }

@@ -2,8 +2,11 @@
 
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod defaults;
+pub(crate) mod driver_names;
 mod ipam;
 pub(crate) mod options;
+mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +16,12 @@ use std::net::IpAddr;
 
 use cni::{Error, Version};
 use ipnet::IpNet;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::id::network_id;
-pub(crate) use ipam::{AUX_ADDRESSES, add_routes, exclude_addresses};
+pub(crate) use ipam::{AUX_ADDRESSES, static_addresses};
+pub(crate) use routes::{Route, add_routes};
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
 const VERSION: Version = Version::V1_0_0;
@@ -41,9 +44,6 @@ pub(crate) enum Driver {
     /// Any other CNI plugin.
     Plugin(&'static str),
 }
-
-/// Our plugins that connect containers without the host, so that it cannot publish their ports. So do macvlan and ipvlan.
-const WITHOUT_HOST: [&str; 4] = ["vlan", "host-device", "tap", "dummy"];
 
 impl Driver {
     /// Docker's drivers.
@@ -78,7 +78,7 @@ impl Driver {
         match self {
             Self::Bridge | Self::Overlay => true,
             Self::UnmanagedBridge | Self::Macvlan | Self::Ipvlan => false,
-            Self::Plugin(name) => !WITHOUT_HOST.contains(&name),
+            Self::Plugin(name) => !driver_names::WITHOUT_HOST.contains(&name),
         }
     }
 
@@ -100,14 +100,6 @@ pub(crate) struct NewSubnet {
     pub(crate) gateway: Option<IpAddr>,
     /// First and last address for containers. `None`: all addresses of the subnet.
     pub(crate) range: Option<(IpAddr, IpAddr)>,
-}
-
-/// A route for containers (`--route`).
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct Route {
-    pub(crate) destination: IpNet,
-    pub(crate) gateway: IpAddr,
-    pub(crate) metric: Option<u32>,
 }
 
 /// The description of a new network, with the terms of Docker.
@@ -147,6 +139,10 @@ impl NewNetwork {
         cni::validate_network_name(&self.name)?;
         if self.dhcp {
             self.check_dhcp()?;
+        }
+        if let (Driver::Plugin(plugin), true) = (self.driver, self.internal) {
+            return Err(Error::config(format!("--internal: a network of the plugin {plugin} cannot be isolated"))
+                .with_details("use the driver bridge; -o no_default_route only leaves out the default route"));
         }
         let options = options::parse(self.driver, &self.options)?;
         let mut driver_plugin = self.driver_plugin(&options, ipam)?;
@@ -244,12 +240,15 @@ impl NewNetwork {
             set("ipam", self.ipam(options)?);
         }
         if self.dhcp {
-            set("ipam", ipam::of_dhcp());
+            set("ipam", ipam::of_dhcp(options)?);
         }
-        if let Some(ipam) = ipam {
-            if self.driver.has_bridge() && !self.internal && options.default_route {
-                // The IPAM plugin may give no routes.
-                set("isDefaultGateway", json!(true));
+        if let Some(mut ipam) = ipam {
+            if !self.internal && options.default_route {
+                ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
+                if self.driver.has_bridge() {
+                    // The IPAM plugin may give no routes.
+                    set("isDefaultGateway", json!(true));
+                }
             }
             set("ipam", ipam);
         }

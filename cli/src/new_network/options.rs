@@ -43,6 +43,17 @@ enum Setting {
     Unsupported(&'static str),
 }
 
+impl Setting {
+    /// The key of a plugin that gets the value.
+    const fn key(self) -> Option<&'static str> {
+        match self {
+            Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
+            Of(_, setting) => setting.key(),
+            _ => None,
+        }
+    }
+}
+
 /// An option of some drivers.
 struct OptionSpec {
     /// [`ALL`] drivers, or those that have it.
@@ -114,8 +125,8 @@ const OPTIONS: &[OptionSpec] = &[
     ),
 ];
 
-const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
-const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+pub(super) const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
+pub(super) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 /// The option with the first part of the names that interfaces get in containers: `net` for net0, net1, …
 pub(crate) const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
 /// podman's option that says whether the host manages the bridge of a network.
@@ -147,16 +158,9 @@ pub(crate) fn families(options: &BTreeMap<String, String>) -> Result<[Option<boo
     Ok([read(ENABLE_IPV4)?, read(ENABLE_IPV6)?])
 }
 
-/// Adds default options, unless the user has chosen a value under one of the option's names.
-pub(crate) fn add_defaults(driver: Driver, options: &mut BTreeMap<String, String>, defaults: BTreeMap<String, String>) {
-    for (name, value) in defaults {
-        let spec = OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name.as_str()));
-        let is_chosen = spec.is_some_and(|spec| spec.names.iter().any(|name| options.contains_key(*name)));
-        // The defaults of the driver `bridge` are those of both modes.
-        if !is_chosen && (spec.is_some() || driver != Driver::UnmanagedBridge) {
-            options.entry(name).or_insert(value);
-        }
-    }
+/// All names of the option that has this one. `None` if the driver has no such option.
+pub(super) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
+    OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name)).map(|option| option.names)
 }
 
 /// The options of a new network.
@@ -235,12 +239,16 @@ pub(super) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
 
 /// The longest burst that the plugin `bandwidth` accepts, bits.
 const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
+/// The shortest default burst, bits: a packet with the largest MTU, and its Ethernet header, must pass.
+const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
+/// The keys of the plugin `bandwidth` for each direction: rate and burst.
+pub(super) const LIMITS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
 
 /// Adds the bursts that the plugin `bandwidth` needs. The default is the traffic of one second.
 fn add_bursts(limits: &mut Map<String, Value>) {
-    for (rate, burst) in [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")] {
-        if let Some(rate) = limits.get(rate).and_then(Value::as_u64) {
-            limits.entry(burst).or_insert_with(|| json!(rate.min(MAX_BURST)));
+    for (rate, burst) in LIMITS {
+        if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
+            limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
         }
     }
 }
@@ -251,7 +259,8 @@ fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Erro
         Flag(key) => (key, json!(flag(value)?)),
         Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
         Text(key) => (key, json!(value)),
-        List(key) => (key, json!(value.split(':').collect::<Vec<_>>())),
+        List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
+        List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
         Bits(key) => (key, json!(bits(value)?)),
         _ => return Ok(None),
     };
@@ -270,7 +279,20 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
         Some(similar) => format!("did you mean {similar}?"),
         None => format!("its options are {}", known.join(", ")),
     };
-    Error::config(format!("the driver {} has no option {name}", driver.name())).with_details(details)
+    let mode = if driver == Driver::UnmanagedBridge { " with mode=unmanaged" } else { "" };
+    Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
+}
+
+/// Replaces the key of a plugin in an error by the name that it has in the `options` of the user.
+pub(crate) fn name_option(mut error: Error, options: &BTreeMap<String, String>) -> Error {
+    for option in OPTIONS {
+        let name = option.names.iter().find(|name| options.contains_key(**name));
+        let Some((name, key)) = name.zip(option.setting.key()).filter(|(name, key)| *name != key) else { continue };
+        // A colon follows each key that an error is about.
+        let parts = error.msg.split(": ").map(|part| if part == key { format!("option {name}") } else { part.into() });
+        error.msg = parts.collect::<Vec<String>>().join(": ");
+    }
+    error
 }
 
 /// Parses a boolean like Go. An option without a value (`-o icc`) is `true`.
@@ -289,4 +311,21 @@ fn bits(text: &str) -> Result<u64, Error> {
     let (number, factor) = unit.unwrap_or((text, 1));
     let bits = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
     bits.ok_or_else(|| Error::config("expected a number of bits, like 500k, 100M or 10G"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_has_every_name_of_every_option() {
+        let words = ["cnm", "create", "--help"].into_iter().map(std::ffi::OsString::from);
+        let help = crate::arguments::parse(words, &|_| None).unwrap_err().to_string();
+        // A line begins with the names of one option.
+        let lines = help.lines().filter_map(|line| line.strip_prefix("    ")?.split("  ").next());
+        let listed: Vec<&str> = lines.flat_map(|names| names.split(", ")).collect();
+        for option in OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))) {
+            assert!(option.names.iter().all(|name| listed.contains(name)), "{:?}", option.names);
+        }
+    }
 }

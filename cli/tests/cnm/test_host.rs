@@ -175,9 +175,31 @@ impl TestHost {
         assert!(output.error_text().contains("error: "), "cnm {line}: {}", output.error_text());
         output.error_text()
     }
+
+    /// Runs `cnm`, which must fail. Its stderr must contain `expected`.
+    #[track_caller]
+    pub(crate) fn assert_refuses(&self, line: &str, expected: &str) {
+        let output = self.run_cnm(line);
+        let error = output.error_text();
+        assert!(!output.status.success() && error.contains(expected), "cnm {line}: {}{error}", output.text());
+    }
+
+    /// Runs `cnm`, which must succeed. Returns its stderr.
+    #[track_caller]
+    pub(crate) fn cnm_warnings(&self, line: &str) -> String {
+        let output = self.run_cnm(line);
+        assert!(output.status.success(), "cnm {line}: {}", output.error_text());
+        output.error_text()
+    }
 }
 
 /// Whether a sandbox has an interface.
 pub(crate) fn has_link(sandbox: &Sandbox, name: &str) -> bool {
     sandbox.try_run(&format!("ip link show {name}")).status.success()
+}
+
+/// Checks that a sandbox reaches an address if `is_reached`, and otherwise that it does not.
+#[track_caller]
+pub(crate) fn assert_reaches_if(is_reached: bool, sandbox: &Sandbox, address: &str) {
+    if is_reached { sandbox.assert_reaches(address) } else { sandbox.assert_cannot_reach(address) }
 }

@@ -14,6 +14,13 @@ use crate::{
 pub enum SharedResource {
     /// A link.
     Link(LinkSpec),
+    /// A link that the administrator has created: a bridge with a LAN behind it, or a VRF. Nothing changes or deletes it.
+    Unmanaged {
+        /// Its name.
+        name: String,
+        /// Its `IFLA_INFO_KIND`.
+        kind: &'static str,
+    },
     /// The parent interface of the endpoints' links (macvlan, ipvlan). It usually exists before the first ADD.
     Parent {
         /// Its network namespace.
@@ -145,6 +152,9 @@ pub enum Resource {
         /// The route. Its `link` index is filled in when it is sent.
         route: Route,
     },
+    /// A route of the sandbox that refuses packets to a subnet. It has no link, so DEL finds it by its metric
+    /// ([`Owner::route_metric`](crate::Owner::route_metric)).
+    Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),
     /// Static entries of a bridge.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cni::json::Node;
-use cni::{Command, Dns, Error, Request};
+use cni::{Code, Command, Dns, Error, Request};
 use ipnet::IpNet;
 use model::configuration::{MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
 use model::interface::first_address;
@@ -102,6 +102,11 @@ impl Bridge {
         let trunk = conf.get("vlanTrunk")?;
         let internal = conf.flag("internal")?;
         let gateway_modes = [gateway_mode(&conf, "gatewayModeIPv4")?, gateway_mode(&conf, "gatewayModeIPv6")?];
+        let mac = match wanted_mac(request, MAC_SOURCES) {
+            // Unknown `CNI_ARGS` are an error of DEL, too, as in the reference plugin.
+            Err(error) if is_deleting(request.command) && error.code != Code::InvalidEnvironment => None,
+            mac => mac?,
+        };
         let mut this = Self {
             bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
@@ -123,7 +128,7 @@ impl Bridge {
             spoof_check: conf.flag("macspoofchk")?,
             dad: conf.flag("enabledad")?,
             stay_down: conf.flag("disableContainerInterface")?,
-            mac: wanted_mac(request, MAC_SOURCES)?,
+            mac,
             vlan,
             vlans: vlans(&conf, vlan)?,
             vlan_filtering: vlan != 0 || trunk.is_some(),
@@ -164,13 +169,23 @@ impl Bridge {
                 .key_error(key, "the gateway mode isolated needs an internal network")
                 .with_details("add \"internal\": true"));
         }
-        let mut outbound = ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound);
-        if let Some((key, _)) = outbound
-            .find(|(_, address)| address.is_some_and(|address| self.masquerade[Family::of(address) as usize].is_none()))
-        {
+        for (key, address) in ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound) {
+            let Some(address) = address else { continue };
+            if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
+                return Err(conf
+                    .key_error(key, format!("other machines cannot answer to {address}"))
+                    .with_details("name an address that the host has in their network, or leave it out"));
+            }
+            if self.masquerade[Family::of(address) as usize].is_none() {
+                return Err(conf.key_error(key, "packets of this network keep their addresses").with_details(
+                    "leave out the address: it needs ipMasq, and a network that is neither internal nor routed",
+                ));
+            }
+        }
+        if let Some(name) = self.trusted.iter().find(|name| cni::validate_ifname(name).is_err()) {
             return Err(conf
-                .key_error(key, "packets of this network keep their addresses")
-                .with_details("add \"ipMasq\": true, or leave out the address"));
+                .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
+                .with_details("a name has 1 to 15 bytes, without / : % and white space"));
         }
         if self.gateway_device().len() > 15 {
             let what = format!(

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::create::addresses as addresses_of;
-use crate::test_host::{TestHost, has_link};
+use crate::test_host::TestHost;
 
 pub(super) fn addresses() {
     let host = TestHost::new();
@@ -28,20 +28,43 @@ pub(super) fn alias() {
 }
 
 pub(super) fn driver_options() {
+    const OPTION: &str = "com.docker.network.endpoint";
     let host = TestHost::new();
     let one = host.sandbox("one");
-    host.cnm("network create n");
-    host.cnm(
-        "connect n one --driver-opt com.docker.network.endpoint.ifname=net7 --driver-opt \
-         com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.log_martians=1,net.ipv4.conf.IFNAME.rp_filter=2",
-    );
-    assert!(has_link(&one, "net7"));
-    for (sysctl, value) in [("log_martians", "1"), ("rp_filter", "2")] {
-        assert_eq!(one.read_file(&format!("/proc/sys/net/ipv4/conf/net7/{sysctl}")).unwrap().trim(), value);
+    host.cnm("network create --ipv6 n");
+    let sysctls = format!("{OPTION}.sysctls=net.ipv4.conf.IFNAME.log_martians=1,net.ipv4.conf.ifname.rp_filter=2");
+    let (name, mac) = (format!("{OPTION}.ifname=net7"), format!("{OPTION}.macaddress=02:00:00:00:00:07"));
+    for options in [format!("{name} --driver-opt {mac} --driver-opt {sysctls}"), format!("{name},\"{sysctls}\",{mac}")]
+    {
+        host.cnm(&format!("connect n one --driver-opt {options}"));
+        assert!(one.run("ip link show net7").contains("02:00:00:00:00:07"));
+        for (sysctl, value) in [("log_martians", "1"), ("rp_filter", "2")] {
+            assert_eq!(one.read_file(&format!("/proc/sys/net/ipv4/conf/net7/{sysctl}")).unwrap().trim(), value);
+        }
+        host.cnm("check n one");
+        host.cnm("disconnect n one");
     }
-    host.cnm("check n one");
-    host.cnm("disconnect n one");
-    assert!(host.cnm_error("connect n one --driver-opt x=y").contains("there is no option x"));
+    let without_ipv6 = format!("--driver-opt {OPTION}.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1");
+    for (options, error) in [
+        ("--driver-opt x=y".into(), "there is no option x"),
+        (format!("--driver-opt \"{sysctls}"), "a double quote is missing"),
+        (format!("--driver-opt {OPTION}.macaddress=01:00:00:00:00:01"), "cannot have a multicast address"),
+        (
+            "--args MAC=01:00:00:00:00:01;IgnoreUnknown=1".into(),
+            "it must be unicast (an even first byte) and not all zero\n",
+        ),
+        (without_ipv6.clone(), "use a network without IPv6"),
+    ] {
+        host.assert_refuses(&format!("connect n one {options}"), error);
+    }
+    host.cnm("network create m");
+    host.cnm(&format!("connect m one {without_ipv6}"));
+    host.cnm("check m one");
+    let help = host.cnm("connect --help");
+    assert!(
+        ["ifname", "macaddress", "sysctls"].iter().all(|name| help.contains(&format!("{OPTION}.{name}"))),
+        "{help}"
+    );
 }
 
 /// The network with the highest priority is the gateway, whenever it was connected.
@@ -83,4 +106,45 @@ pub(super) fn gateway_priority() {
     assert_eq!(gateway(), of(2));
     let _web = one.echo_on(80);
     assert!(outside.query_tcp("198.51.100.1:8080").is_some(), "a port answers also if its network is not the gateway");
+}
+
+#[test]
+fn repair_keeps_the_gateway_with_the_highest_priority() {
+    let host = TestHost::new();
+    let one = host.sandbox("one");
+    host.cnm("network create --subnet 10.7.1.0/24 n");
+    host.cnm("network create --subnet 10.7.2.0/24 mail");
+    host.cnm("connect n one");
+    let options = "--gw-priority 5 --driver-opt com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.rp_filter=2";
+    host.cnm(&format!("connect mail one {options}"));
+    let gateway = || one.json("ip -j route get 198.51.100.9")[0]["gateway"].clone();
+    one.run("ip link set eth1 down");
+    host.cnm("repair");
+    assert_eq!(gateway(), "10.7.2.1");
+
+    one.ip_batch(&["route del default dev eth0", "route add default via 10.7.1.1"]);
+    let difference = "the default route of n is before that of mail";
+    host.assert_refuses("check mail one", difference);
+    assert!(host.cnm("repair --dry-run").contains(difference));
+    assert_eq!(gateway(), "10.7.1.1");
+    assert!(host.cnm("repair mail").contains(difference));
+    assert_eq!(gateway(), "10.7.2.1");
+    assert_eq!(host.cnm("repair"), "2 connections are intact\n");
+
+    one.run("ip link del eth1");
+    host.assert_refuses("repair", options);
+}
+
+#[test]
+fn a_capability_that_no_plugin_accepts_causes_a_warning() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    host.cnm("network create n");
+    let published = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+    let warnings = host.cnm_warnings(&format!("connect bridge one --cap {published}"));
+    assert!(
+        warnings.contains("portMappings has no effect, because no plugin of network bridge accepts it"),
+        "{warnings}"
+    );
+    assert_eq!(host.cnm_warnings(&format!("connect n one --cap {published}")), "");
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::test_host::TestHost;
+use crate::test_host::{TestHost, assert_reaches_if};
 
 /// The addresses in a result of ADD.
 pub(super) fn addresses(result: &Value) -> Vec<String> {
@@ -19,7 +19,7 @@ pub(super) fn subnets() {
     );
     let shown = &host.cnm_json("inspect n")[0]["IPAM"]["Config"];
     let expected = json!([{
-        "Subnet": "10.7.0.0/24", "Gateway": "10.7.0.9", "IPRange": "10.7.0.3-10.7.0.5",
+        "Subnet": "10.7.0.0/24", "Gateway": "10.7.0.9", "IPRange": "10.7.0.2-10.7.0.5",
         "AuxiliaryAddresses": {"router": "10.7.0.2", "printer": "10.7.0.4"},
     }]);
     assert_eq!(shown, &expected);
@@ -28,8 +28,35 @@ pub(super) fn subnets() {
     assert!(one.run("ip route show default").contains("via 10.7.0.9"));
     let _three = host.sandbox("three");
     assert!(host.cnm_error("connect n three").contains("no IP addresses available"));
-    let error = host.cnm_error("network create --subnet 10.8.0.0/24 --aux-address a=10.7.0.2 x");
-    assert!(error.contains("--aux-address 10.7.0.2 is not in a subnet of the network"), "{error}");
+}
+
+/// Neither a container nor a host gets such an address.
+pub(super) fn aux_address() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let _one = host.sandbox("one");
+    // The host's part of the overlay follows from its address 198.51.100.1.
+    for (options, subnet) in [("", "10.7.1.0/24"), ("-d overlay", "10.7.0.0/16")] {
+        host.cnm(&format!("network create {options} --subnet {subnet} --aux-address a=10.7.1.2,z=10.7.1.254 n"));
+        let shown = &host.cnm_json("inspect n")[0]["IPAM"]["Config"][0];
+        assert_eq!((&shown["AuxiliaryAddresses"]["z"], shown.get("IPRange")), (&json!("10.7.1.254"), None));
+        for request in ["--ip 10.7.1.2", "--args IP=10.7.1.2;IgnoreUnknown=1"] {
+            host.assert_refuses(&format!("connect n one {request}"), "it is the auxiliary address \"a\"");
+        }
+        assert!(addresses(&host.cnm_json("connect n one"))[0].starts_with("10.7.1.3/"), "{options}");
+        host.cnm("network rm --force n");
+    }
+    for (options, error) in [
+        ("--aux-address a=10.7.0.2", "--aux-address 10.7.0.2 is not in a subnet of the network"),
+        ("--aux-address a=10.8.0.1", "is the gateway, which this host has"),
+        ("--aux-address a=10.8.0.2,a=10.8.0.3", "give each address its own name"),
+        ("--aux-address a=10.8.0.2 --ip-range 10.8.0.2/32", "no address is left for containers"),
+        ("--aux-address a=10.8.9.1 -d overlay", "is the gateway of a host"),
+        ("--aux-address a=10.8.9.65 -d overlay -o hostPrefix=26", "is the gateway of a host"),
+        ("--aux-address a=10.8.9.7 -d overlay --ip-range 10.8.9.7-10.8.9.99", "is the gateway of a host"),
+    ] {
+        host.assert_refuses(&format!("network create --subnet 10.8.0.0/16 {options} x"), error);
+    }
 }
 
 pub(super) fn families() {
@@ -40,6 +67,9 @@ pub(super) fn families() {
         ("--ipv4=false --ipv6", [false, true]),
         ("-o com.docker.network.enable_ipv6=true", [true, true]),
         ("-o com.docker.network.enable_ipv4=false -o com.docker.network.enable_ipv6=true", [false, true]),
+        ("--ipv6=false --subnet 10.7.0.0/24 --subnet fd00:7::/64 --gateway fd00:7::9", [true, false]),
+        ("--ipv4=false --subnet 10.7.0.0/24 --subnet fd00:7::/64", [false, true]),
+        ("-o com.docker.network.enable_ipv4=false --subnet 10.7.0.0/24 --subnet fd00:7::/64", [false, true]),
     ] {
         host.cnm(&format!("network create {options} n"));
         let found = addresses(&host.cnm_json("connect n one"));
@@ -51,11 +81,18 @@ pub(super) fn families() {
 
 pub(super) fn internal() {
     let host = TestHost::new();
-    let _outside = host.outside();
+    let outside = host.outside();
+    outside.run("ip route add 10.7.0.0/24 via 198.51.100.1");
     let one = host.sandbox("one");
-    host.cnm("network create --internal n");
-    host.cnm("connect n one");
-    one.assert_cannot_reach("198.51.100.2");
+    for (option, is_reached) in [("", true), ("--internal", false)] {
+        host.cnm(&format!("network create --subnet 10.7.0.0/24 {option} n"));
+        host.cnm("connect n one");
+        one.assert_reaches("10.7.0.1");
+        // The host must drop the packets, also if the container has a route.
+        one.run("ip route replace default via 10.7.0.1");
+        assert_reaches_if(is_reached, &one, "198.51.100.2");
+        host.cnm("network rm --force n");
+    }
 }
 
 /// The driver is any CNI plugin, and `-o` has its keys.
@@ -71,9 +108,34 @@ pub(super) fn any_driver() {
     assert_eq!(one.source_address_at("198.51.100.2", &server).to_string(), "198.51.100.1", "ipMasq is a boolean");
     let _web = one.echo_on(80);
     assert!(outside.query_tcp("198.51.100.1:8080").is_some(), "the published port answers");
-    assert!(host.run_cnm("network create -d ptp -o ipMask=true x").error_text().contains("did you mean \"ipMasq\"?"));
-    let error = host.run_cnm("network create -d brigde x").error_text();
-    assert!(error.contains("expected bridge, macvlan, ipvlan, overlay, or a CNI plugin"), "{error}");
+    let warnings = host.cnm_warnings("network create -d ptp -o ipMask=true misspelt");
+    assert_eq!(warnings, "warning: ptp: unknown key \"ipMask\"; did you mean \"ipMasq\"?\n");
+    for (options, error) in [
+        ("-d brigde", "expected bridge, macvlan, ipvlan, overlay, or a CNI plugin"),
+        ("-d host-local", "use --ipam-driver host-local"),
+        ("-d portmap", "or a CNI plugin that connects containers"),
+        ("-d ptp --internal", "a network of the plugin ptp cannot be isolated"),
+        ("-d ptp --subnet 198.51.100.0/24", "overlaps address 198.51.100.1/24 of uplink"),
+    ] {
+        host.assert_refuses(&format!("network create {options} x"), error);
+    }
+}
+
+/// A new plugin must be added to the lists by which `cnm` knows what plugins are for.
+#[test]
+fn only_plugins_for_this_purpose_are_drivers() {
+    let host = TestHost::new();
+    let plugins = host.run(&format!("{} --plugins", host.plugins().program("bridge").display()));
+    let accepted = |option: &str| {
+        // Invalid arguments have the exit status 2. The name `default` is refused later.
+        let is_accepted =
+            |name: &&str| host.run_cnm(&format!("create {option} {name} default")).status.code() == Some(1);
+        let mut names: Vec<&str> = plugins.lines().filter(is_accepted).collect();
+        names.sort_unstable();
+        names.join(" ")
+    };
+    assert_eq!(accepted("--driver"), "bridge dummy host-device ipvlan macvlan ptp tap vlan vxlan-overlay");
+    assert_eq!(accepted("--ipam-driver"), "dhcp host-local host-local-ipam none static");
 }
 
 /// The plugin is any IPAM plugin, and `--ipam-opt` has its keys.
@@ -82,11 +144,35 @@ pub(super) fn any_ipam_driver() {
     let outside = host.outside();
     let one = host.sandbox("one");
     let address = json!([{"address": "10.7.0.5/24", "gateway": "10.7.0.1"}]);
-    host.cnm(&format!("network create --ipam-driver static --ipam-opt addresses={address} n"));
+    let create = |options: &str| {
+        host.cnm(&format!("network create --ipam-driver static --ipam-opt addresses={address} {options} n"))
+    };
+    create("");
     assert_eq!(addresses(&host.cnm_json("connect n one")), ["10.7.0.5/24"]);
     let server = outside.echo();
     assert_eq!(one.source_address_at("198.51.100.2", &server).to_string(), "198.51.100.1", "a default route");
+    let shown = &host.cnm_json("inspect n")[0];
+    let config = json!([{"Subnet": "10.7.0.0/24", "Gateway": "10.7.0.1"}]);
+    assert_eq!(
+        shown["IPAM"],
+        json!({"Driver": "static", "Options": {"addresses": address.to_string()}, "Config": config})
+    );
+    assert_eq!((&shown["EnableIPv4"], &shown["EnableIPv6"]), (&json!(true), &json!(false)));
     host.cnm("network rm --force n");
+    for driver in ["bridge", "ptp", "macvlan -o parent=uplink"] {
+        for (option, route) in [("metric=77", "default via 10.7.0.1 dev eth0 metric 77"), ("no_default_route", "")] {
+            create(&format!("-d {driver} -o {option}"));
+            host.cnm("connect n one");
+            assert_eq!(one.run("ip route show default").trim(), route, "{driver}");
+            host.cnm("network rm --force n");
+        }
+    }
+
+    host.cnm("network create -d macvlan -o parent=uplink --ipam-driver dhcp -o metric=77 n");
+    let shown = &host.cnm_json("inspect n")[0];
+    assert_eq!((&shown["IPAM"]["Driver"], &shown["EnableIPv4"]), (&json!("dhcp"), &json!(true)));
+    assert_eq!(shown["Plugins"][0]["ipam"]["priority"], 77);
+    host.cnm("network rm n");
 
     host.cnm("network create --subnet 10.7.0.0/24 --ipam-opt dataDir=/run/leases n");
     host.cnm("connect n one");
@@ -95,9 +181,11 @@ pub(super) fn any_ipam_driver() {
         ("--ipam-driver static --subnet 10.8.0.0/24", "use --ipam-opt KEY=VALUE instead of --subnet"),
         ("--ipam-driver none --ipam-opt dataDir=/run/x", "containers of this network have no addresses"),
         ("--ipam-driver statik", "expected default, dhcp or none, or an IPAM plugin that is installed"),
+        ("--ipam-driver static --ipv6", "this plugin has its own keys for addresses"),
+        ("--ipam-driver static -o metric=7", "option metric: the keys of the IPAM plugin have no default route"),
+        ("--ipam-driver dhcp -o no_default_route", "the routes are those of the DHCP server"),
     ] {
-        let refused = host.run_cnm(&format!("network create {options} x"));
-        assert!(!refused.status.success() && refused.error_text().contains(error), "{}", refused.error_text());
+        host.assert_refuses(&format!("network create {options} x"), error);
     }
 }
 
@@ -135,6 +223,35 @@ pub(super) fn route() {
     host.cnm("network create --subnet 10.7.0.0/24 --route 10.9.0.0/16,10.7.0.2,7 n");
     host.cnm("connect n one");
     assert!(one.run("ip route").contains("10.9.0.0/16 via 10.7.0.2 dev eth0 metric 7"));
+}
+
+/// Each network has its own route, so one stays when the container leaves the other.
+pub(super) fn routes_without_gateway() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let one = host.sandbox("one");
+    host.cnm("network create --ipv6 open");
+    host.cnm("network create --route 198.51.100.0/24,blackhole --route 2001:db8:51::/64,prohibit n");
+    host.cnm("network create --route 198.51.100.0/24,unreachable m");
+    host.cnm("connect open one");
+    let assert_reached = |expected: [bool; 2]| {
+        for (address, is_reached) in ["198.51.100.2", "2001:db8:51::2"].into_iter().zip(expected) {
+            assert_reaches_if(is_reached, &one, address);
+        }
+    };
+    assert_reached([true, true]);
+    assert_eq!(host.cnm_json("connect n one")["routes"], json!([{"dst": "0.0.0.0/0"}]), "the result is valid CNI");
+    assert_reached([false, false]);
+    one.run("ip route del unreachable 198.51.100.0/24");
+    host.assert_refuses("check n one", "route unreachable 198.51.100.0/24 in the sandbox is missing");
+    host.cnm("repair");
+    assert_reached([false, false]);
+    host.cnm("connect m one");
+    host.cnm("disconnect n one");
+    assert_reached([false, true]);
+    host.cnm("disconnect m one");
+    assert_reached([true, true]);
+    host.assert_refuses("network create --route 10.9.0.0/16,blackhole,7 x", "a route without a gateway has no metric");
 }
 
 /// Containers find each other by name, and ask the servers of `--dns` for other names.

@@ -5,7 +5,9 @@
 
 mod connect;
 mod create;
+mod defaults;
 mod drivers;
+mod values;
 mod vm;
 
 use std::collections::BTreeSet;
@@ -30,7 +32,8 @@ use Here::{Refused, Works, WorksWith};
 type Case = (&'static [&'static str], Here);
 
 const CREATE: &[Case] = &[
-    (&["--subnet", "--gateway", "--ip-range", "--aux-address"], Works(create::subnets)),
+    (&["--subnet", "--gateway", "--ip-range"], Works(create::subnets)),
+    (&["--aux-address"], Works(create::aux_address)),
     (
         &["--ipv4", "--ipv6", "com.docker.network.enable_ipv4", "com.docker.network.enable_ipv6"],
         Works(create::families),
@@ -42,6 +45,7 @@ const CREATE: &[Case] = &[
     (&["--scope"], Works(create::scope)),
     (&["--interface-name", "com.docker.network.bridge.name"], Works(create::interface_name)),
     (&["--route"], Works(create::route)),
+    (&["blackhole", "unreachable", "prohibit"], Works(create::routes_without_gateway)),
     (&["--disable-dns", "--dns"], Works(create::dns)),
     (
         &["--config-from"],
@@ -92,6 +96,7 @@ const DRIVERS: &[Case] = &[
     (&["ingressRate", "egressRate", "ingressBurst", "egressBurst"], Works(drivers::limits)),
     (&["com.docker.network.container_iface_prefix"], Works(drivers::interface_prefix)),
     (&["mode", "macvlan_mode", "parent", "bclim"], Works(drivers::macvlan)),
+    (&["host_interface_name"], Works(drivers::host_interface_name)),
     (&["vlan"], WorksWith(Feature::VlanFiltering, vm::vlan)),
     (&["vrf"], WorksWith(Feature::Vrf, vm::vrf)),
     (&["ipvlan_mode", "ipvlan_flag"], WorksWith(Feature::Ipvlan, vm::ipvlan)),

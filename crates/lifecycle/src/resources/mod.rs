@@ -19,6 +19,7 @@ pub(crate) mod shaping;
 pub(crate) mod source_routing;
 mod sysctl;
 pub(crate) mod tuning;
+pub(crate) mod unmanaged;
 pub(crate) mod unreachable;
 mod up;
 mod vlans;
@@ -44,6 +45,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::ArpNotify { link } => sysctl::enable_arp_notify(session, link)?,
             Resource::Ipv6 { link } => sysctl::enable_ipv6(session, link)?,
             Resource::Route { netns, link, route } => route::add(session, *netns, link, route)?,
+            Resource::Unreachable(route) => session.queue(Netns::Sandbox, Change::AddRoute(route.clone())),
             Resource::Sysctl(sysctl) => sysctl::write(session, sysctl)?,
             Resource::Tuning(tuning) => tuning::apply(session, tuning)?,
             Resource::Shaping(shaping) => shaping::apply(session, shaping)?,
@@ -70,6 +72,7 @@ pub(crate) fn ensure_all(
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::ensure(session, network, lifetime, spec)?,
+            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as } => {
                 parent::ensure(session, network, *netns, name, *mtu, created_as.as_ref())?;
             }
@@ -100,6 +103,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::Address { netns, link, address } => address::check(session, *netns, link, *address)?,
             Resource::Up { netns, link } => up::check(session, *netns, link)?,
             Resource::Route { netns, link, route } => route::check(session, *netns, link, route)?,
+            Resource::Unreachable(route) => unreachable::check(session, Netns::Sandbox, route)?,
             Resource::Tuning(tuning) => tuning::check(session, tuning)?,
             Resource::Shaping(shaping) => shaping::check(session.kernel, shaping)?,
             Resource::SourceRouting(routing) => source_routing::check(session, routing)?,
@@ -121,6 +125,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::check(session, spec)?,
+            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as: _ } => parent::check(session, *netns, name, *mtu)?,
             SharedResource::Port { link, flags } => port::check(session, link, *flags)?,
             SharedResource::Vlans { link, vlans, keep_default } => vlans::check(session, link, vlans, *keep_default)?,
@@ -131,7 +136,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
             SharedResource::Sysctl(sysctl) => sysctl::check(session, sysctl)?,
             SharedResource::IpForwarding { family } => sysctl::check(session, &ip_forwarding::sysctl(*family))?,
             SharedResource::Rule(rule) => rule::check(session, rule)?,
-            SharedResource::Unreachable(route) => unreachable::check(session, route)?,
+            SharedResource::Unreachable(route) => unreachable::check(session, Netns::Host, route)?,
             SharedResource::Fdb { link, entries, exact } => fdb::check(session, link, entries, *exact)?,
             SharedResource::Neighbours { link, entries } => neighbours::check(session, link, entries)?,
         }

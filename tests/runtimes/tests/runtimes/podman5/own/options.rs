@@ -49,3 +49,46 @@ fn options_of_podmans_own_drivers_work() {
     podman.remove_container("four");
     assert!(podman.has_link("br-lan"), "it stays");
 }
+
+/// podman chooses the first name that none of its own networks has.
+#[test]
+fn podman_connects_a_container_after_cnm() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    for (number, name) in ["web", "mail", "db"].into_iter().enumerate() {
+        podman.command(&format!("network create -d cnm-bridge --subnet 10.89.{number}.0/24 {name}"));
+    }
+    let one = podman.run_container("one", "--network web");
+    let cnm = |line: &str| podman.run(&format!("{} {line}", podman.plugins().program("cnm").display()));
+    cnm("connect mail one");
+    let error = podman.try_command("network connect db one").error_text();
+    let advice = "podman network disconnect db one && cnm disconnect mail one && cnm connect mail one --ifname net1";
+    assert!(error.contains(advice), "{error}");
+    podman.command("network disconnect db one");
+    cnm("disconnect mail one");
+    cnm("connect mail one --ifname net1 --gw-priority 1");
+    podman.command("network connect db one");
+    one.assert_reaches("10.89.2.1");
+    assert_eq!(one.json("ip -j route get 198.51.100.9")[0]["gateway"], "10.89.1.1");
+    cnm("disconnect mail one");
+    drop(one);
+    podman.remove_container("one");
+}
+
+/// What docs/options.md says about `host_binding_ipv4`.
+#[test]
+fn ports_are_published_at_the_address_of_the_network() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    let outside = podman.outside();
+    podman.command("network create -d cnm-bridge -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 admin");
+    podman.command("network create -d cnm-bridge web");
+    let one = podman.run_container("one", "--network admin -p 8080:80 -p 0.0.0.0:8081:80 -p 198.51.100.1:8082:80");
+    let server = one.echo_on(80);
+    assert!(podman.query_tcp("127.0.0.1:8080").is_some());
+    let answers = || [8080, 8081, 8082].map(|port| outside.query_tcp(("198.51.100.1", port)).is_some());
+    assert_eq!(answers(), [false, false, true]);
+    assert!(podman.command("port one").contains("0.0.0.0:8080"));
+    podman.command("network connect web one");
+    assert_eq!(answers(), [true, true, true], "the other network publishes them everywhere");
+    drop((server, one));
+    podman.remove_container("one");
+}
