@@ -65,6 +65,7 @@ test: all ## run the tests, except those that take long (root); installs missing
 test-all: deb ## run all tests (root)
 	@scripts/install-packages test-vm
 	scripts/test --all $(LOCKED)
+	$(MAKE) -o all test-docker28
 	scripts/test-vm $(LOCKED)
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)

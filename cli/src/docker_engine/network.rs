@@ -18,7 +18,7 @@ use crate::commands::ingress;
 use crate::commands::remove::remove_unused_network;
 use crate::commands::status::{check_plugins, is_invalid_configuration};
 use crate::configuration::Network;
-use crate::new_network::checks::{check_bridge, complete_subnets, has_dns, name_in_use};
+use crate::new_network::checks::{check_bridge, check_bursts, complete_subnets, has_dns, name_in_use};
 use crate::new_network::options::INTERFACE_PREFIX;
 use crate::new_network::{Driver, cluster};
 use crate::privileges::quote;
@@ -93,6 +93,7 @@ pub(super) fn create(runtime: &Runtime, request: &Value) -> Result<Value, Error>
         labels: BTreeMap::new(),
     };
     let network = new.to_cni(&runtime.configurations)?;
+    check_bursts(&serde_json::from_slice(&network.bytes).unwrap_or_default())?;
     let families = [true, false].map(|v4| Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == v4)));
     let subnets = new.to_new_network().subnets;
     // With Docker, a subnet is required.

@@ -28,7 +28,7 @@ impl FakeDnsServer {
     /// One line for each entry, and one for the server, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let entries = self.entries.values().map(|entry| {
-            let DnsEntry { owner, names, addresses, servers, forward, internal } = entry;
+            let DnsEntry { owner, names, addresses, servers, forward, internal, .. } = entry;
             let (network, container) = (&owner.network, &owner.container);
             format!(
                 "dns entry of {container} in {network}: {names:?} {addresses:?} at {servers:?}, forward {forward:?}, \
