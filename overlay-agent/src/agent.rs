@@ -230,7 +230,7 @@ impl<'a> Agent<'a> {
                 changed = self.notifications.changed() => {
                     received = Some(changed.context("receive notifications of the kernel")?);
                 }
-                () = self.names.notified() => received = Some(Received::default()),
+                () = self.names.notified() => received = Some(self.notifications.take()),
                 changed = self.ingress.changed() => {
                     changed.context("receive changes of published ports")?;
                     self.update_ports().await?;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::mem::take;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
@@ -28,6 +29,12 @@ pub struct Received {
     pub lost: bool,
 }
 
+impl AsFd for Notifications {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.socket_ref().as_fd()
+    }
+}
+
 impl Notifications {
     /// Subscribes to multicast groups of a netlink protocol in the current network namespace.
     ///
@@ -51,7 +58,12 @@ impl Notifications {
         let collected = tokio::time::timeout(COLLECT_TIME, async { while self.receive().await.is_ok() {} });
         // Ignore the result: it is a timeout, or an error that the next call reports.
         let _ = collected.await;
-        Ok(take(&mut self.received))
+        Ok(self.take())
+    }
+
+    /// Returns the notifications that are being collected, without waiting for more.
+    pub(crate) fn take(&mut self) -> Received {
+        take(&mut self.received)
     }
 
     /// Waits for a datagram.

@@ -9,7 +9,6 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ListenerHandle, NodeState,
     spawn_chitchat,
 };
-use rand::seq::IndexedRandom;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,8 +31,6 @@ const JOINING: &str = "joining";
 
 /// To how many hosts the whole state is sent at once. They tell the others, which takes about a second.
 const MAX_EXCHANGES: usize = 100;
-/// With how many hosts the state is exchanged after a change.
-const REPAIR_EXCHANGES: usize = 1;
 
 /// What [`Instance::write`] has changed.
 pub(super) enum Written {
@@ -115,8 +112,6 @@ impl Instance {
             Written::First => hosts.iter().take(MAX_EXCHANGES).for_each(|host| self.gossip(*host)),
             Written::Changes(message) => {
                 hosts.iter().for_each(|host| self.port.send(*host, self.number, message.clone()));
-                // In case a message is lost.
-                hosts.sample(&mut rand::rng(), REPAIR_EXCHANGES).for_each(|host| self.gossip(*host));
             }
         }
     }

@@ -56,6 +56,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const VISIT_TIME: Duration = Duration::from_secs(10);
 /// The shortest time between two messages with changes of this host.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the message about a container waits for the plugins that add its names and ports, so that the other hosts have one change.
+const CHAIN_TIME: Duration = Duration::from_millis(20);
 
 /// Another host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -123,8 +125,8 @@ pub struct Cluster {
     unwritten: bool,
     /// Whether [`Cluster::publish`] was called. If not within [`JOIN_TIMEOUT`], this host has no networks.
     published: bool,
-    /// When this host last tried to write to chitchat.
-    written: Instant,
+    /// The earliest time at which this host writes to chitchat again.
+    next_write: Instant,
     notify: Arc<Notify>,
     ticks: Interval,
 }
@@ -215,7 +217,7 @@ impl Cluster {
             outdated: false,
             unwritten: true,
             published: false,
-            written: Instant::now(),
+            next_write: Instant::now() + WRITE_INTERVAL,
             notify,
             ticks: ticks(CHECK_INTERVAL),
         })
@@ -238,6 +240,10 @@ impl Cluster {
     /// # Errors
     /// When the UDP port is closed.
     pub async fn publish(&mut self, local: &BTreeMap<Vni, LocalNetwork>) -> anyhow::Result<()> {
+        let has_same_networks = self.member_networks().map(|(vni, _)| vni).eq(local.keys());
+        if has_same_networks && !self.unwritten {
+            self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);
+        }
         let has_left =
             |(vni, network): &(&Vni, &MemberNetwork)| !local.contains_key(vni) && !network.is_visited_lately();
         for vni in self.networks.iter().filter(has_left).map(|(vni, _)| *vni).collect::<Vec<_>>() {
@@ -288,7 +294,7 @@ impl Cluster {
                 tokio::select! {
                     () = self.notify.notified() => {}
                     _ = self.ticks.tick() => {}
-                    () = tokio::time::sleep_until(self.written + WRITE_INTERVAL), if self.unwritten => {}
+                    () = tokio::time::sleep_until(self.next_write), if self.unwritten => {}
                 }
             }
             if self.update().await {

@@ -42,8 +42,8 @@ impl Cluster {
         }
         self.remember_hosts();
         let claimed = compares_hosts && self.settle_claims();
-        if self.unwritten && self.written.elapsed() >= WRITE_INTERVAL && !self.needs_tunnel_address() {
-            self.written = Instant::now();
+        if self.unwritten && self.next_write <= Instant::now() && !self.needs_tunnel_address() {
+            self.next_write = Instant::now() + WRITE_INTERVAL;
             let is_ready = self.published && self.replicas.has_all_states;
             if is_ready || self.hosts.age() >= JOIN_TIMEOUT {
                 self.write().await;

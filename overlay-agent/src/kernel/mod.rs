@@ -214,7 +214,8 @@ impl OverlayTables {
             };
             changes
                 .extend(old.iter().filter(|old| !is_replaced(old)).map(|(link, entry)| Change::Delete(*link, *entry)));
-            changes.extend(new.iter().map(|(link, entry)| Change::SetRemote(*link, *entry)));
+            let added = new.iter().filter(|new| !old.contains(new));
+            changes.extend(added.map(|(link, entry)| Change::SetRemote(*link, *entry)));
         }
         self.apply(&changes)
     }

@@ -5,14 +5,25 @@ use std::io;
 use netlink::{Message, messages, read_u16};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{
-    AF_BRIDGE, NUD_PERMANENT, RTM_DELNEIGH, RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK,
-    RTNLGRP_NEIGH,
+    self, AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
+    RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH, sock_filter, sock_fprog,
 };
+use nix::sys::socket::setsockopt;
+use nix::{setsockopt_impl, sockopt_impl};
 
 use crate::notifications::Notifications;
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
-const NTF_EXT_LEARNED: u8 = 0x10;
+const NTF_EXT_LEARNED: u32 = 0x10;
+
+sockopt_impl!(
+    /// A program of classic BPF that selects the datagrams of a socket, see socket(7).
+    AttachFilter,
+    SetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_ATTACH_FILTER,
+    sock_fprog
+);
 
 /// Subscribes to what can matter to an overlay.
 ///
@@ -20,17 +31,39 @@ const NTF_EXT_LEARNED: u8 = 0x10;
 /// If no netlink socket can be opened.
 pub fn watch_overlays() -> io::Result<Notifications> {
     let groups = [RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR];
-    Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)
+    let notifications = Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)?;
+    let mut filter = without_remote_entries();
+    setsockopt(&notifications, AttachFilter, &sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() })?;
+    Ok(notifications)
+}
+
+/// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must not be woken for them.
+fn without_remote_entries() -> [sock_filter; 7] {
+    /// Offsets of `nlmsg_type` and of `ndm_flags`.
+    const KIND: u32 = 4;
+    const FLAGS: u32 = 16 + 10;
+    // `jt` and `jf` are the numbers of instructions that are skipped if a comparison is true and false.
+    let instruction = |code: u32, k: u32, jt, jf| sock_filter { code: code as u16, jt, jf, k };
+    // The filter reads numbers in network byte order.
+    let is_kind = |kind: u16, jt, jf| instruction(BPF_JMP | BPF_JEQ, kind.to_be().into(), jt, jf);
+    [
+        instruction(BPF_LD | BPF_H | BPF_ABS, KIND, 0, 0),
+        is_kind(RTM_NEWNEIGH, 1, 0),
+        is_kind(RTM_DELNEIGH, 0, 3),
+        instruction(BPF_LD | BPF_B | BPF_ABS, FLAGS, 0, 0),
+        instruction(BPF_JMP | BPF_JSET, NTF_EXT_LEARNED, 0, 1),
+        instruction(BPF_RET, 0, 0, 0),
+        instruction(BPF_RET, u32::MAX, 0, 0),
+    ]
 }
 
 /// Whether a datagram has a notification that can concern an overlay. Those about the host's own ARP entries, which change every few
-/// seconds, do not, nor those about entries for other hosts, which the agent writes itself.
+/// seconds, do not.
 fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);
         let is_forwarding = payload.first().copied().map(i32::from) == Some(AF_BRIDGE);
         let is_permanent = payload.get(8..).map_or(0, read_u16) & NUD_PERMANENT != 0;
-        let is_remote = payload.get(10).is_some_and(|flags| flags & NTF_EXT_LEARNED != 0);
-        !is_entry || (!is_remote && (is_forwarding || is_permanent || kind == RTM_DELNEIGH))
+        !is_entry || is_forwarding || is_permanent || kind == RTM_DELNEIGH
     })
 }
