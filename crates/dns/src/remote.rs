@@ -3,7 +3,7 @@
 //! A network has a file for each other host, so that a change writes only few lines. `overlay-agent` alone writes them, so it needs no
 //! lock. The lines have the format of [`NetworkFile`](crate::NetworkFile).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -54,7 +54,7 @@ impl Folder {
         }
         for (host, lines) in hosts {
             if self.read_host(network, host)? != lines {
-                self.write_host(network, host, &lines)?;
+                self.write_host(network, host, &text_of(&lines))?;
             }
         }
         older_server::set_remote(self, network)
@@ -65,20 +65,23 @@ impl Folder {
     /// # Errors
     /// If a file cannot be read or written.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
-        let mut hosts = BTreeMap::new();
-        for host in old.iter().chain(new).map(|entry| entry.host) {
-            hosts.insert(host, self.read_host(network, host)?);
-        }
-        for (host, (key, _)) in old.iter().filter_map(|entry| Some((entry.host, line_of(entry)?))) {
-            hosts.entry(host).or_default().remove(&key);
-        }
-        for entry in new {
-            hosts.entry(entry.host).or_default().extend(line_of(entry));
-        }
+        let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
         // The new ones first, so that the names of a container that moves are always known.
         let (first, last): (Vec<_>, Vec<_>) =
-            hosts.into_iter().partition(|(host, _)| new.iter().any(|entry| entry.host == *host));
-        first.into_iter().chain(last).try_for_each(|(host, lines)| self.write_host(network, host, &lines))?;
+            hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
+        for host in first.into_iter().chain(last) {
+            let lines = |entries: &[RemoteEntry]| -> Lines {
+                entries.iter().filter(|entry| entry.host == host).filter_map(line_of).collect()
+            };
+            let (old, new) = (lines(old), lines(new));
+            let is_kept = |line: &&str| {
+                line.rsplit_once(' ').is_some_and(|(key, _)| !old.contains_key(key) && !new.contains_key(key))
+            };
+            let before = read(&self.host(network, host))?.unwrap_or_default();
+            let mut text: String = before.split_inclusive('\n').filter(is_kept).collect();
+            text.push_str(&text_of(&new));
+            self.write_host(network, host, &text)?;
+        }
         // After the server has ended, the next call of `set_remote` removes its lines.
         if older_server::is_running(self)? { older_server::set_remote(self, network) } else { Ok(()) }
     }
@@ -109,7 +112,7 @@ impl Folder {
                 }
             }
             for (host, lines) in hosts {
-                self.write_host(&network, host, &lines)?;
+                self.write_host(&network, host, &text_of(&lines))?;
             }
             remove(&folder.join(&network))?;
         }
@@ -131,16 +134,19 @@ impl Folder {
     }
 
     /// Writes the file of a host, or deletes it if the host has no container with a name.
-    fn write_host(&self, network: &str, host: IpAddr, lines: &Lines) -> Result<(), KernelError> {
+    fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
         let path = self.host(network, host);
-        if lines.is_empty() {
+        if text.is_empty() {
             return remove(&path);
         }
         let folder = self.hosts_of(&file_name(network));
         create(&folder).map_err(|error| KernelError::io(format!("create {}", folder.display()), &error))?;
-        let text: String = lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect();
-        self.replace_by(&self.path().join("new-host"), &path, &text)
+        self.replace_by(&self.path().join("new-host"), &path, text)
     }
+}
+
+fn text_of(lines: &Lines) -> String {
+    lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
 }
 
 /// The line of a container, if the resolver can use it.
@@ -171,7 +177,9 @@ mod tests {
     }
 
     fn lines(folder: &Folder) -> Vec<String> {
-        folder.remote_lines("web").lines().map(str::to_owned).collect()
+        let mut lines: Vec<String> = folder.remote_lines("web").lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
     }
 
     #[test]

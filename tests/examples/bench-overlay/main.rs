@@ -157,7 +157,9 @@ impl Bench {
         // The agents compare everything every ten seconds. That must happen equally often with and without new containers.
         const PERIOD: Duration = Duration::from_secs(20);
         const COUNT: u32 = 140;
-        let (own, others) = ([2], self.others(2));
+        // So that none has more than 50 containers.
+        let own = [10, 11, 12];
+        let others: Vec<usize> = self.members().into_iter().filter(|number| !own.contains(number)).collect();
         let used = |hosts: &[usize]| -> Duration {
             hosts.iter().map(|number| self.agents.processor_time(self.cluster.host(*number))).sum()
         };
@@ -167,20 +169,26 @@ impl Bench {
         let idle_time = start.elapsed();
         let start = Instant::now();
         let attach = |number: u32| {
-            let container = self.attach(2, &format!("cost{number}"));
+            let host = own[number as usize % own.len()];
+            let (sandbox, result) = self.attach(host, &format!("cost{number}"));
+            let names = Conf::new("dnsname", "overlay").with("domainName", "dns.podman");
+            self.cluster.host(host).add_chained(&names, &sandbox, &result).succeeds();
             wait((PERIOD * (number + 1) / COUNT).saturating_sub(start.elapsed()));
-            container
+            sandbox
         };
         let containers: Vec<_> = (0..COUNT).map(attach).collect();
         let busy = [used(&own), used(&others)];
         let share = start.elapsed().as_secs_f64() / idle_time.as_secs_f64();
         drop(containers);
-        for (number, (who, agents)) in
-            [("of the agent on its own host", own.len()), ("of each other agent", others.len())].into_iter().enumerate()
+        let [of_own, of_others] = [0, 1].map(|group| {
+            let idle_share = (idle[group] - before[group]).as_secs_f64() * share;
+            ((busy[group] - idle[group]).as_secs_f64() - idle_share) * 1000.0 / f64::from(COUNT)
+        });
+        let other = of_others / others.len() as f64;
+        for (who, time) in
+            [("of the agent on its own host", of_own - other * (own.len() - 1) as f64), ("of each other agent", other)]
         {
-            let idle_share = (idle[number] - before[number]).as_secs_f64() * share;
-            let time = ((busy[number] - idle[number]).as_secs_f64() - idle_share) / f64::from(COUNT) / agents as f64;
-            row(&format!("processor time {who} for a new container"), "", &format!("{:.2} ms", time * 1000.0));
+            row(&format!("processor time {who} for a new container"), "", &format!("{time:.2} ms"));
         }
     }
 
@@ -209,9 +217,9 @@ impl Bench {
         let start = SystemTime::now();
         self.cluster.unplug(9, 0);
         let mac = self.containers[8].1.mac("eth0").expect("a MAC address");
-        let times = self.measure(recorder, start, &mac, &self.others(9));
-        let last = times.into_iter().max().unwrap_or_default();
-        row("dead host forgotten by all", "7 to 11 s", &milliseconds(last));
+        let mut times = self.measure(recorder, start, &mac, &self.others(9));
+        row("dead host forgotten, p50", "", &milliseconds(percentile(&mut times, 50)));
+        row("dead host forgotten by all", "7 to 11 s", &milliseconds(percentile(&mut times, 100)));
     }
 
     /// Adds containers to a host by entries for its first container's interface. Their MAC addresses begin with `02:00` and the
