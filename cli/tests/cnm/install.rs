@@ -42,6 +42,7 @@ fn the_programs_of_cargo_are_installed_by_one_command() {
         );
     }
     assert!(host.read_file("/usr/local/lib/systemd/system/cnm-overlay.socket").unwrap().contains("ListenStream"));
+    assert!(host.read_file("/usr/local/lib/systemd/system/cnm-ingress.path").unwrap().contains("[Path]"));
     run("install /run/cni");
     assert!(host.run("ls -A /run/cni").starts_with("bandwidth\nbridge\n"));
 }
