@@ -62,8 +62,11 @@ test: all ## run the tests, except those that take long (root); installs missing
 	@scripts/install-packages test
 	scripts/test $(LOCKED)
 
-test-all: deb ## run all tests (root)
+test-all: ## run all tests (root)
 	@scripts/install-packages test-vm
+	@# The root folders are created during the build, because each of the two often uses only one processor.
+	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done) & roots=$$!; \
+	$(MAKE) deb; deb=$$?; wait $$roots && exit $$deb
 	scripts/test --all $(LOCKED)
 	$(MAKE) -o all test-docker28
 	scripts/test-vm $(LOCKED)
