@@ -24,7 +24,7 @@ pub enum Cleanup {
     /// Firewall rules.
     Firewall(PluginRules),
     /// Changed settings of the link in the sandbox. The previous ones are saved in a file in this folder, and restored.
-    /// Also the routes of the sandbox that refuse packets.
+    /// The routes of the sandbox that refuse packets belong to these settings.
     Tuning(String),
     /// Limits for the traffic between the sandbox and the host.
     Shaping,

@@ -157,7 +157,7 @@ impl Bench {
         // The agents compare everything every ten seconds. That must happen equally often with and without new containers.
         const PERIOD: Duration = Duration::from_secs(20);
         const COUNT: u32 = 140;
-        // So that none has more than 50 containers.
+        // Three hosts share the new containers, so that none has more than 50.
         let own = [10, 11, 12];
         let others: Vec<usize> = self.members().into_iter().filter(|number| !own.contains(number)).collect();
         let used = |hosts: &[usize]| -> Duration {
