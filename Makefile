@@ -155,8 +155,7 @@ install: ## install the plugins and cnm-resolver in PREFIX=/opt/cni/bin, cnm and
 	scripts/link-plugins bin/cnm "$(DESTDIR)$(BINDIR)" cnm
 	scripts/link-plugins bin/cnm "$(DESTDIR)$(NETAVARKDIR)" overlay cnm-bridge cnm-macvlan
 	scripts/link-plugins bin/overlay-agent "$(DESTDIR)$(BINDIR)" overlay-agent
-	install -D -m 644 overlay-agent/overlay-agent.service "$(DESTDIR)$(UNITDIR)/overlay-agent.service"
-	install -D -m 644 --target-directory "$(DESTDIR)$(UNITDIR)" cli/systemd/*
+	install -D -m 644 --target-directory "$(DESTDIR)$(UNITDIR)" packaging/systemd/*
 	@echo "For Docker, run: systemctl enable --now cnm-overlay.socket"
 	@echo "After an upgrade, run: cnm repair; systemctl daemon-reload; systemctl try-restart overlay-agent"
 

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use regex_lite::Regex;
 
-use crate::configuration::Network;
-use crate::docker::{driver, scope};
+use libcni::configuration::NetworkConfig;
+use networks::properties::{driver, scope};
 
 /// The value of `--filter`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,11 +60,11 @@ impl Filter {
         })
     }
 
-    fn matches(&self, network: &Network, is_used: bool) -> bool {
+    fn matches(&self, network: &NetworkConfig, is_used: bool) -> bool {
         match self {
             // Docker has the driver "null", and our plugin the name "none".
             Self::Driver(name) => driver(network) == name || network.plugins[0].kind == *name,
-            Self::Id(id) => network.metadata().id.starts_with(id),
+            Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
@@ -77,12 +77,12 @@ impl Filter {
     }
 }
 
-fn has_label(network: &Network, key: &str, value: Option<&str>) -> bool {
-    network.metadata().labels.get(key).is_some_and(|found| value.is_none_or(|value| value == found))
+fn has_label(network: &NetworkConfig, key: &str, value: Option<&str>) -> bool {
+    network.metadata.labels.get(key).is_some_and(|found| value.is_none_or(|value| value == found))
 }
 
 /// Whether a network is selected: by all labels, and by at least one of the other filters of each kind.
-pub(crate) fn is_selected(filters: &[Filter], network: &Network, is_used: bool) -> bool {
+pub(crate) fn is_selected(filters: &[Filter], network: &NetworkConfig, is_used: bool) -> bool {
     filters.iter().all(|filter| match filter {
         Filter::Label(..) | Filter::WithoutLabel(..) => filter.matches(network, is_used),
         _ => {
@@ -114,7 +114,7 @@ mod tests {
     fn filters_are_those_of_docker() {
         let labels = json!({"team": "shop", "tier": "front"});
         let list = json!({"name": "web", "args": {"podman_labels": labels}, "plugins": [{"type": "vxlan-overlay"}]});
-        let network = Network::from_list(list.to_string().as_bytes(), Path::new("/x/web.conflist")).unwrap();
+        let network = NetworkConfig::from_list(list.to_string().as_bytes(), Path::new("/x/web.conflist")).unwrap();
         let selects = |filters: &[&str]| {
             let filters: Vec<Filter> = filters.iter().map(|text| Filter::parse(text).unwrap()).collect();
             is_selected(&filters, &network, true)
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn built_in_networks_are_not_dangling() {
         let list = br#"{"name": "none", "plugins": [{"type": "none"}]}"#;
-        let network = Network::from_saved(list, Path::new("/x")).unwrap();
+        let network = NetworkConfig::from_saved(list, Path::new("/x")).unwrap();
         assert!(!is_selected(&[Filter::Dangling(true)], &network, false));
         assert!(is_selected(&[Filter::Dangling(false)], &network, false));
     }

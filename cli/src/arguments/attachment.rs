@@ -6,10 +6,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use clap::Args;
 use clap_complete::ArgValueCandidates;
 use model::Mac;
+use networks::endpoint_options::parse_mac;
+use networks::target::Selector;
 
 use super::candidates;
-use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_csv_options, parse_mac, unsupported};
-use crate::cache::Object;
+use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_csv_options, unsupported};
+use libcni::cache::Object;
 
 pub(super) const CONNECT_HELP: &str = "\
 Options of the interface (--driver-opt):
@@ -94,6 +96,12 @@ pub(crate) struct DisconnectArguments {
     /// Forget the connection even if a plugin fails
     #[arg(short, long)]
     pub(crate) force: bool,
+}
+
+impl From<AttachmentArguments> for Selector {
+    fn from(AttachmentArguments { network, sandbox, ifname, args, capabilities, id }: AttachmentArguments) -> Self {
+        Self { network, sandbox, ifname, args, capabilities, id }
+    }
 }
 
 impl AttachmentArguments {

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use clap_complete::CompletionCandidate;
 use linux::named_netns;
 
-use crate::container;
-use crate::new_network::Driver;
-use crate::runtime::Runtime;
+use libcni::container;
+use libcni::runtime::Runtime;
+use networks::new_network::Driver;
+use networks::store;
 
 /// The names of all networks.
 pub(super) fn networks() -> Vec<CompletionCandidate> {
-    let networks = Runtime::from_environment().read_networks().unwrap_or_default().networks;
+    let networks = store::read_networks(&Runtime::from_environment()).unwrap_or_default().networks;
     networks.into_iter().map(|network| CompletionCandidate::new(network.name)).collect()
 }
 

@@ -11,8 +11,8 @@ use super::candidates;
 use super::parsers::{
     IpRange, parse_aux_address, parse_key_value, parse_range, parse_route, parse_scope, parse_subnet, unsupported,
 };
-use crate::new_network::driver_names::{parse_driver, parse_ipam_driver};
-use crate::new_network::{Driver, Route};
+use networks::create::CreateOptions;
+use networks::new_network::{Driver, Route, parse_driver, parse_ipam_driver};
 
 pub(super) const CREATE_HELP: &str = "\
 Without --subnet, the network gets the next free subnet of the pools in /etc/cni/cnm.toml:
@@ -143,6 +143,32 @@ pub(crate) struct CreateArguments {
     attachable: bool,
     #[command(flatten)]
     unsupported: UnsupportedOptions,
+}
+
+impl From<CreateArguments> for CreateOptions {
+    fn from(arguments: CreateArguments) -> Self {
+        Self {
+            name: arguments.name,
+            driver: arguments.driver,
+            subnet: arguments.subnet,
+            gateway: arguments.gateway,
+            ip_range: arguments.ip_range,
+            aux_address: arguments.aux_address,
+            ipv4: arguments.ipv4,
+            ipv6: arguments.ipv6,
+            internal: arguments.internal,
+            label: arguments.label,
+            opt: arguments.options,
+            route: arguments.route,
+            interface_name: arguments.interface_name,
+            disable_dns: arguments.disable_dns,
+            dns: arguments.dns,
+            ignore: arguments.ignore,
+            ipam_driver: arguments.ipam_driver,
+            ipam_opt: arguments.ipam_opt,
+            scope: arguments.scope,
+        }
+    }
 }
 
 /// Options of Docker and podman that are errors here. The error says what to use instead.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;
+use networks::prune::Keep;
 
 use super::candidates;
 use super::parsers::unsupported;
@@ -43,29 +44,6 @@ pub(crate) struct PruneArguments {
     /// Remove only unused networks with this property, like label=KEY or until=24h. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     pub(crate) filter: Vec<Filter>,
-}
-
-/// A container that stays connected in any case.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Keep {
-    pub(crate) container_id: String,
-    /// `None`: all interfaces of the container.
-    pub(crate) ifname: Option<String>,
-}
-
-impl Keep {
-    /// Parses `ID` or `ID:INTERFACE`. A container id has no colon.
-    fn parse(text: &str) -> Result<Self, String> {
-        let (id, ifname) = text.split_once(':').map_or((text, None), |(id, ifname)| (id, Some(ifname)));
-        cni::validate_container_id(id)
-            .and_then(|()| ifname.map_or(Ok(()), cni::validate_ifname))
-            .map_err(|error| error.to_string())?;
-        Ok(Self { container_id: id.to_owned(), ifname: ifname.map(str::to_owned) })
-    }
-
-    pub(crate) fn matches(&self, container_id: &str, ifname: &str) -> bool {
-        self.container_id == container_id && self.ifname.as_ref().is_none_or(|name| name == ifname)
-    }
 }
 
 /// The arguments of `repair`.

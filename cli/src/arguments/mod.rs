@@ -23,8 +23,7 @@ use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{ArgValueCandidates, Shell};
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
-pub(crate) use maintenance::{Keep, PruneArguments, RemoveArguments, RepairArguments};
-pub(crate) use parsers::parse_mac;
+pub(crate) use maintenance::{PruneArguments, RemoveArguments, RepairArguments};
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -90,7 +89,7 @@ pub(crate) enum Command {
     ///
     /// Use it after `cargo install`, and after each upgrade, then run `cnm repair`.
     Install {
-        /// Folder for the plugins
+        /// Directory for the plugins
         #[arg(default_value = "/opt/cni/bin")]
         folder: PathBuf,
     },
@@ -269,9 +268,8 @@ pub(crate) fn parse(
 
 /// Replaces the error `invalid value 'x' for '--link <LINK>'` of an option that does not exist here: every value is wrong.
 fn explain_unsupported_option(error: clap::Error) -> clap::Error {
-    let reason = error.source().map(ToString::to_string).unwrap_or_default();
-    match (reason.strip_prefix(parsers::UNSUPPORTED), error.get(ContextKind::InvalidArg)) {
-        (Some(instead), Some(ContextValue::String(option))) => {
+    match (error.source().and_then(|source| source.downcast_ref()), error.get(ContextKind::InvalidArg)) {
+        (Some(parsers::Unsupported(instead)), Some(ContextValue::String(option))) => {
             let option = option.split([' ', '[']).next().unwrap_or_default();
             clap::Error::raw(ErrorKind::UnknownArgument, format!("{option} is not supported: {instead}\n"))
         }

@@ -4,10 +4,9 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::Mac;
 
-use crate::cache::Object;
-use crate::new_network::Route;
+use libcni::cache::Object;
+use networks::new_network::Route;
 
 /// The keys and values in one argument. clap would treat a plain `Vec` as an option that can be repeated.
 pub(crate) type KeyValues = Vec<(String, String)>;
@@ -27,15 +26,6 @@ pub(super) fn parse_args(text: &str) -> Result<KeyValues, String> {
 pub(super) fn parse_capabilities(text: &str) -> Result<Object, String> {
     serde_json::from_str(text)
         .map_err(|error| format!("expected a JSON object like {{\"mac\":\"02:00:00:00:00:07\"}}: {error}"))
-}
-
-/// Parses a MAC address that an interface can have.
-pub(crate) fn parse_mac(text: &str) -> Result<Mac, String> {
-    match text.parse() {
-        Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
-        Ok(_) => Err("an interface cannot have a multicast address: the first byte must be even, like 02".into()),
-        Err(_) => Err("expected a MAC address like 02:00:00:00:00:07".into()),
-    }
 }
 
 /// Parses a subnet.
@@ -100,13 +90,15 @@ pub(super) fn parse_scope(text: &str) -> Result<String, String> {
     }
 }
 
-/// The beginning of the error of an option that does not exist here.
-pub(super) const UNSUPPORTED: &str = "the option is not supported: ";
+/// The error of an option that does not exist here, with what to do instead.
+#[derive(Debug, thiserror::Error)]
+#[error("the option is not supported: {0}")]
+pub(super) struct Unsupported(pub(super) &'static str);
 
 /// Returns the parser of an option of Docker or podman that `cnm` does not support. Every value is an error, which says what to do
 /// instead.
 pub(super) fn unsupported(
     instead: &'static str,
-) -> impl Fn(&str) -> Result<Infallible, String> + Clone + Send + Sync + 'static {
-    move |_| Err(format!("{UNSUPPORTED}{instead}"))
+) -> impl Fn(&str) -> Result<Infallible, Unsupported> + Clone + Send + Sync + 'static {
+    move |_| Err(Unsupported(instead))
 }

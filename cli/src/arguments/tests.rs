@@ -70,10 +70,9 @@ fn variables_replace_missing_options() {
 
 #[test]
 fn prune_has_options() {
-    let keep = |id: &str, ifname: Option<&str>| Keep { container_id: id.into(), ifname: ifname.map(Into::into) };
     let expected = PruneArguments {
         network: Some("net1".into()),
-        keep: vec![keep("a", Some("eth1")), keep("b", None)],
+        keep: ["a:eth1", "b"].map(|text| networks::prune::Keep::parse(text).unwrap()).into(),
         dry_run: true,
         ..PruneArguments::default()
     };
@@ -164,4 +163,15 @@ fn the_manual_contains_all_commands() {
     let page = std::fs::read_to_string(directory.path().join("cnm-network-create.1")).unwrap();
     assert!(page.contains("subnet") && page.contains(".SH NOTES\n.nf\n"), "{page}");
     assert_eq!(parse_with("network create --help", &|_| None).unwrap_err().kind(), ErrorKind::DisplayHelp);
+}
+
+#[test]
+fn the_help_has_every_name_of_every_option() {
+    let help = error("create --help");
+    // A line begins with the names of one option.
+    let lines = help.lines().filter_map(|line| line.strip_prefix("    ")?.split("  ").next());
+    let listed: Vec<&str> = lines.flat_map(|names| names.split(", ")).collect();
+    for name in networks::new_network::option_names() {
+        assert!(listed.contains(&name), "{name}");
+    }
 }

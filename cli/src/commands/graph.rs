@@ -3,46 +3,44 @@
 use std::collections::BTreeSet;
 
 use cni::{Code, Error};
+use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::container;
+use libcni::plugin_chain::{PluginChain, network_of};
+use libcni::runtime::Runtime;
 use linux::Linux;
+use networks::ingress::has_ingress;
+use networks::properties::driver;
+use networks::store::{self, docker::DOCKERS_PORTS};
 use serde_json::{Value, json};
 use system::process::is_root;
 
 use crate::arguments::GraphArguments;
-use crate::cache::{Attachment, NetnsState, attached_to};
-use crate::commands::ingress::{PublishedPort, has_ingress, ports_of_hosts};
-use crate::configuration;
-use crate::container;
-use crate::docker::driver;
-use crate::docker_engine::DOCKERS_PORTS;
 use crate::graph::{Container, Network, svg, text};
+use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Output, Style};
-use crate::plugin_chain::{PluginChain, network_of};
-use crate::runtime::Runtime;
 
 /// `cnm graph [NETWORK…]`. Without root, the differences that CHECK finds are missing.
 ///
 /// # Errors
 /// If a network does not exist, or files cannot be read.
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
-    let configurations = runtime.networks()?;
+    let configurations = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?.unwrap_or_default();
     let mut host = if is_root() { Some(Linux::open(None)?) } else { None };
+
     let mut names = BTreeSet::new();
     for argument in &arguments.networks {
-        let name = runtime.network_name(argument);
-        if attached_to(&attachments, &name).next().is_none() {
-            // An error if there is no such network.
-            runtime.network(argument)?;
-        }
-        names.insert(name);
+        names.insert(store::used_network_name(runtime, argument, &attachments)?);
     }
     if names.is_empty() {
-        let own = configurations.iter().filter(|network| !network.is_built_in()).map(|network| network.name.clone());
-        names.extend(own.chain(attachments.iter().map(|attachment| attachment.network.clone())));
+        let custom = configurations.iter().filter(|network| !network.is_built_in()).map(|network| network.name.clone());
+        names.extend(custom.chain(attachments.iter().map(|attachment| attachment.network.clone())));
         if let Some(host) = &mut host {
             names.extend(lifecycle::networks_with_links(host)?);
         }
     }
+
     let ports = ports_of_all_hosts(&configurations);
     let mut networks = Vec::new();
     for name in names {
@@ -70,12 +68,13 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         }
         networks.push(Network { name, ..network });
     }
+
     let text = if arguments.svg { svg::draw(&networks) } else { text::draw(&networks, style) };
     Ok(Output::new(text, json!(networks)))
 }
 
 /// The ports of overlays that all hosts publish. None if `overlay-agent` does not answer.
-fn ports_of_all_hosts(configurations: &[configuration::Network]) -> Vec<PublishedPort> {
+fn ports_of_all_hosts(configurations: &[NetworkConfig]) -> Vec<PublishedPort> {
     if !configurations.iter().any(has_ingress) {
         return Vec::new();
     }

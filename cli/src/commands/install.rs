@@ -10,26 +10,18 @@ use serde_json::json;
 use system::process::{Call, run};
 
 use crate::output::Output;
-use crate::podman::network::DRIVERS;
-use crate::runtime::own_plugins;
+use libcni::runtime::own_plugins;
+use networks::store::podman::DRIVERS;
 
 /// Where podman 5 searches for network drivers.
-const DRIVER_FOLDER: &str = "/usr/local/libexec/netavark";
-const UNIT_FOLDER: &str = "/usr/local/lib/systemd/system";
-/// The services of overlay-agent, and of Docker's network driver.
-const UNITS: [(&str, &str); 5] = [
-    ("overlay-agent.service", include_str!("../../../overlay-agent/overlay-agent.service")),
-    ("cnm-overlay.socket", include_str!("../../systemd/cnm-overlay.socket")),
-    ("cnm-overlay@.service", include_str!("../../systemd/cnm-overlay@.service")),
-    ("cnm-ingress.path", include_str!("../../systemd/cnm-ingress.path")),
-    ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
-];
+const DRIVER_DIRECTORY: &str = "/usr/local/libexec/netavark";
+const UNIT_DIRECTORY: &str = "/usr/local/lib/systemd/system";
 
-/// Installs the plugins in `folder`, the drivers for podman 5, and the units of overlay-agent and of Docker's driver.
+/// Installs the plugins in `directory`, the drivers for podman 5, and the units of overlay-agent and of Docker's driver.
 ///
 /// # Errors
 /// If the executable of the plugins is not beside `cnm`, or a file cannot be written.
-pub(crate) fn install(folder: &Path) -> Result<Output, Error> {
+pub(crate) fn install(folder: &Path, units: &[(&str, &str)]) -> Result<Output, Error> {
     let plugins = own_plugins().map_err(|error| failed(folder, &error))?;
     let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) });
     let listed = listed.map_err(|error| {
@@ -39,20 +31,20 @@ pub(crate) fn install(folder: &Path) -> Result<Output, Error> {
     })?;
     let names = String::from_utf8_lossy(&listed.stdout).into_owned();
     let names: Vec<&str> = names.split_whitespace().collect();
-    let (drivers, driver_names) = (Path::new(DRIVER_FOLDER), DRIVERS.map(|(name, _)| name));
+    let (drivers, driver_names) = (Path::new(DRIVER_DIRECTORY), DRIVERS.map(|(name, _)| name));
     link(&plugins, folder, &names).map_err(|error| failed(folder, &error))?;
     // The plugin `dnsname` searches for it beside the plugins.
     let resolver = dns::PROGRAM;
     link(&plugins.with_file_name(resolver), folder, &[resolver]).map_err(|error| failed(folder, &error))?;
     link(&plugins.with_file_name("cnm"), drivers, &driver_names).map_err(|error| failed(drivers, &error))?;
-    let units = Path::new(UNIT_FOLDER);
-    let write = |(name, text): (&str, &str)| fs::write(units.join(name), text);
-    let written = fs::create_dir_all(units).and_then(|()| UNITS.into_iter().try_for_each(write));
-    written.map_err(|error| failed(units, &error))?;
-    let units = UNITS.map(|(name, _)| format!("{UNIT_FOLDER}/{name}"));
+    let unit_directory = Path::new(UNIT_DIRECTORY);
+    let write = |(name, text): &(&str, &str)| fs::write(unit_directory.join(name), text);
+    let written = fs::create_dir_all(unit_directory).and_then(|()| units.iter().try_for_each(write));
+    written.map_err(|error| failed(unit_directory, &error))?;
+    let units: Vec<String> = units.iter().map(|(name, _)| format!("{UNIT_DIRECTORY}/{name}")).collect();
     let lines = [
         format!("{}: {}", folder.display(), names.join(" ")),
-        format!("{DRIVER_FOLDER}: {}", driver_names.join(" ")),
+        format!("{DRIVER_DIRECTORY}: {}", driver_names.join(" ")),
         units.join("\n"),
     ];
     Ok(Output::new(

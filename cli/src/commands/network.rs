@@ -1,19 +1,58 @@
-//! `cnm ls`, `cnm inspect` and `cnm exists`.
+//! `cnm create`, `cnm rm`, `cnm ls`, `cnm inspect` and `cnm exists`.
 
-use cni::Error;
+use cni::{Code, Error};
+use libcni::cache::{Attachment, NetnsState};
+use libcni::configuration::{NetworkConfig, find_network};
+use libcni::id::short_id;
+use libcni::metadata::Origin;
+use libcni::runtime::Runtime;
+use libcni::sandbox::short_name;
+use networks::properties::{driver, scope};
+use networks::readable::Readable;
+use networks::remove::{check_removable, remove_network};
+use networks::store::{self, podman::is_here};
 use serde_json::{Value, json};
 
-use crate::arguments::{InspectArguments, ListArguments};
-use crate::cache::{Attachment, NetnsState};
-use crate::configuration::{Network, find_network};
-use crate::docker::{self, driver, scope};
+use crate::arguments::{CreateArguments, InspectArguments, ListArguments, RemoveArguments};
 use crate::filter::is_selected;
-use crate::id::short_id;
-use crate::output::{Output, Readable, Style, sort_key};
-use crate::podman::folders::is_here;
-use crate::runtime::Runtime;
-use crate::sandbox::short_name;
+use crate::inspect;
+use crate::output::{Output, Style, sort_key};
 use crate::template::Format;
+
+/// `cnm network create`: prints the id of the network, like Docker.
+pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Output, Error> {
+    let NetworkConfig { name, file, metadata, .. } = networks::create::create(runtime, &arguments.into())?;
+    Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
+}
+
+/// `cnm network rm NETWORK…`: prints the arguments, like Docker. After a failure it continues with the next network.
+pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Output {
+    let (mut removed, mut errors) = (Vec::new(), Vec::new());
+    for argument in &arguments.networks {
+        let network = match store::network(runtime, argument) {
+            // Like Docker: with --force, a missing network is no error.
+            Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
+            network => network,
+        };
+        match network.and_then(|network| remove_one(runtime, &network, arguments.force)) {
+            Ok(()) => removed.push(argument),
+            Err(error) => errors.push(error),
+        }
+    }
+    let text = removed.iter().map(|name| format!("{name}\n")).collect();
+    Output { text, json: json!(removed), errors }
+}
+
+fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result<(), Error> {
+    // Docker may have removed it while the driver did not answer.
+    if network.metadata.origin == Origin::Docker && docker_driver::is_forgotten(network) {
+        let _lock = runtime.lock_configurations()?;
+        return docker_driver::remove_forgotten(runtime, network);
+    }
+    check_removable(network)?;
+    let _lock = runtime.lock_configurations()?;
+    remove_network(runtime, network, force).map(drop)
+}
 
 /// `cnm ls`.
 ///
@@ -21,26 +60,27 @@ use crate::template::Format;
 /// If configurations or results cannot be read, or the format is invalid.
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
-    let mut networks = runtime.networks()?;
+    let mut networks = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?;
-    let endpoints = |network: &Network| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
+    let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // The fields of a network, for headings: there may be no line. The default networks always exist.
-    let example = networks.first().map(|network| docker::summary(network, None, false)).unwrap_or_default();
+    let example = networks.first().map(|network| inspect::summary(network, None, false)).unwrap_or_default();
     networks
         .retain(|network| is_selected(&arguments.filter, network, endpoints(network).is_some_and(|count| count > 0)));
     networks.sort_by_cached_key(|network| sort_key(&network.name));
-    let id = |network: &Network| {
-        let id = network.metadata().id;
-        if arguments.no_trunc { id } else { short_id(&id).to_owned() }
+
+    let id = |network: &NetworkConfig| {
+        let id = &network.metadata.id;
+        if arguments.no_trunc { id.clone() } else { short_id(id).to_owned() }
     };
-    let summary = |network: &Network| docker::summary(network, endpoints(network), !arguments.no_trunc);
+    let summary = |network: &NetworkConfig| inspect::summary(network, endpoints(network), !arguments.no_trunc);
     let has_headings = format.as_ref().map_or(!arguments.quiet, |format| format.is_table);
     let text: String = if let Some(format) = format {
         format.print(&networks.iter().map(summary).collect::<Vec<_>>(), &example, style)?
     } else if arguments.quiet {
         networks.iter().map(|network| format!("{}\n", id(network))).collect()
     } else {
-        let row = |network: &Network| {
+        let row = |network: &NetworkConfig| {
             let (driver, scope) = (driver(network).to_owned(), scope(network).to_owned());
             let subnets = network.subnets().join(", ");
             [id(network), network.name.clone(), driver, scope, subnets, count_text(endpoints(network))]
@@ -48,6 +88,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
         let rows: Vec<_> = networks.iter().map(row).collect();
         style.table(["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "ENDPOINTS"], &rows)
     };
+
     let omitted = usize::from(has_headings && arguments.noheading);
     let text = text.split_inclusive('\n').skip(omitted).collect();
     let json = networks.iter().map(|network| summary_json(network, endpoints(network))).collect();
@@ -70,15 +111,15 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 /// # Errors
 /// An error without a message if there is no such network.
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
-    match find_network(&runtime.networks()?, argument) {
+    match find_network(&store::networks(runtime)?, argument) {
         Some(network) => Ok(Output::new(String::new(), json!({"name": network.name}))),
         None => Err(Error::config("")),
     }
 }
 
 /// What `ls --json` prints for a network.
-fn summary_json(network: &Network, endpoints: Option<usize>) -> Value {
-    let metadata = network.metadata();
+fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
+    let metadata = &network.metadata;
     json!({
         "id": metadata.id,
         "name": network.name,
@@ -106,15 +147,16 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
     let (mut networks, mut errors) = (Vec::new(), Vec::new());
     for argument in &arguments.networks {
-        match runtime.needed_network(argument) {
+        match store::needed_network(runtime, argument) {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }
     }
+
     let attachments = runtime.readable_attachments()?;
     let details: Vec<Value> = networks
         .iter()
-        .map(|network| docker::details(network, endpoints_of(&attachments, network).as_deref()))
+        .map(|network| inspect::details(network, endpoints_of(&attachments, network).as_deref()))
         .collect();
     let text = match format {
         // One list, as in Docker. `ls --format json` prints a line for each network.
@@ -132,13 +174,13 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
 }
 
 /// The endpoints of a network. `None` if they are unknown.
-fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &Network) -> Option<Vec<&'a Attachment>> {
+fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
     let attachments = attachments.as_ref().filter(|_| is_here(network))?.iter();
     Some(attachments.filter(|attachment| attachment.network == network.name).collect())
 }
 
 /// The description of a network for people.
-fn pretty(network: &Network, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
+fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = if network.is_built_in() { "(built in)".into() } else { network.file.to_string_lossy() };
@@ -154,6 +196,7 @@ fn pretty(network: &Network, endpoints: Option<Vec<&Attachment>>, style: Style) 
     ] {
         text.push_str(&style.field(label, value, ""));
     }
+
     if let Some(mut endpoints) = endpoints.filter(|endpoints| !endpoints.is_empty()) {
         endpoints.sort_by_cached_key(|endpoint| sort_key(short_name(&endpoint.netns)));
         let rows: Vec<[String; 5]> = endpoints.into_iter().map(endpoint_row).collect();

@@ -7,7 +7,7 @@ use model::FIREWALL_LAYOUT;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::commands::ingress::{PublishedPort, ports_of_hosts};
+use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Output, Style, escape_control_characters};
 
 /// Asks `overlay-agent` on this host.
@@ -24,7 +24,7 @@ pub(crate) fn overlay(style: Style) -> Result<Output, Error> {
             .with_details("install the same version of overlay-agent and cnm")
     };
     let mut json: Value = serde_json::from_str(&answer).map_err(invalid)?;
-    // The first released agent does not tell its layout.
+    // The agent of 1d1cf5d does not report its layout.
     if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
         && let Some(problems) = json["problems"].as_array_mut()
     {

@@ -6,11 +6,11 @@ use cni::{Code, Error};
 use linux::named_netns;
 use serde_json::json;
 
-use crate::cache::Attachment;
-use crate::docker::endpoint_json;
+use crate::inspect::endpoint_json;
 use crate::output::{Output, Style};
-use crate::runtime::Runtime;
-use crate::sandbox::Sandbox;
+use libcni::cache::Attachment;
+use libcni::runtime::Runtime;
+use libcni::sandbox::Sandbox;
 
 /// `cnm sandbox create NAME`.
 ///
@@ -38,6 +38,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -
     if !named_netns::path(name).exists() {
         return Err(missing());
     }
+
     let sandbox = Sandbox::from_argument(name)?;
     let mut connected = runtime.attachments()?;
     connected.retain(|attachment| sandbox.is_at(&attachment.netns));
@@ -47,6 +48,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -
             "disconnect it with `cnm disconnect {network} {name} --ifname {ifname}`, or use --force and then `cnm prune`"
         )));
     }
+
     named_netns::remove(name).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => missing(),
         _ => Error::new(Code::InvalidNetns, format!("cannot remove sandbox {name}: {error}")),
@@ -64,6 +66,7 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
     let attachments = runtime.readable_attachments()?;
+
     let mut rows = Vec::new();
     let mut json = Vec::new();
     for (name, is_namespace) in names {

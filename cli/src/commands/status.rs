@@ -1,112 +1,23 @@
 //! `cnm status`: whether sandboxes can be connected to a network now.
 
-use cni::{ALL_PROBLEMS, Code, Command, Error, Version};
-use serde_json::{Value, json};
-use system::process::is_root;
+use cni::Error;
+use libcni::runtime::Runtime;
+use networks::store;
+use serde_json::json;
 
-use crate::commands::host_addresses::check_host_addresses;
-use crate::commands::refused_packets::check_forwarding;
-use crate::configuration::{Network, Plugin};
-use crate::new_network::options::name_option;
 use crate::output::{Output, Style};
-use crate::privileges::require_root;
-use crate::runtime::{ContainerVariables, Runtime};
-use crate::unknown_keys;
 
-/// `cnm status NETWORK`: calls STATUS of all plugins. Of plugins that do not have it, checks only that they exist and support the
-/// network's version.
-///
-/// # Errors
-/// The error of the first plugin that is not ready.
+/// `cnm status NETWORK`.
 pub(crate) fn status(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
-    let network = runtime.needed_network(argument)?;
-    let name = &network.name;
-    let has_status = check_plugins(runtime, &network)?;
-    check_forwarding(&network)?;
-    check_host_addresses(&network)?;
-    let remark = if has_status {
-        String::new()
-    } else {
-        format!(
+    let network = store::needed_network(runtime, argument)?;
+    let has_status = networks::status::status(runtime, &network)?;
+
+    let mut text = style.green(&format!("{} is ready", network.name));
+    if !has_status {
+        text += &format!(
             " (the plugins exist and support CNI {}; run as root, those that support CNI 1.1.0 also check the host)",
             network.version
-        )
-    };
-    let json = json!({"network": name, "ready": true, "asked": has_status});
-    Ok(Output::new(format!("{}{remark}\n", style.green(&format!("{name} is ready"))), json))
-}
-
-/// Calls STATUS of the plugins. Returns `false` if one of them was not called, because it does not have STATUS, or without root.
-///
-/// # Errors
-/// The error of the first plugin that is not ready.
-pub(crate) fn check_plugins(runtime: &Runtime, network: &Network) -> Result<bool, Error> {
-    unknown_keys::warn(runtime, network);
-    if network.known_version()? >= Version::V1_1_0 {
-        require_root()?;
+        );
     }
-    let mut all_called = true;
-    for plugin in &network.plugins {
-        match request_of_1_1_0(runtime, network, plugin)? {
-            Some(mut request) if is_root() => {
-                request[ALL_PROBLEMS] = true.into();
-                let status = runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default());
-                status.map_err(|error| name_option(error, &network.metadata().options))?;
-            }
-            _ => all_called = false,
-        }
-    }
-    Ok(all_called)
-}
-
-/// The configuration for GC or STATUS, which CNI has since 1.1.0. If the network has an earlier version, the plugin gets 1.1.0
-/// nevertheless. `None` if the plugin does not support that, or its IPAM plugin, which it calls.
-///
-/// # Errors
-/// If a plugin does not exist, or does not support the version of the network.
-pub(super) fn request_of_1_1_0(runtime: &Runtime, network: &Network, plugin: &Plugin) -> Result<Option<Value>, Error> {
-    let mut request = plugin.request(network);
-    let version = network.known_version()?;
-    if version < Version::V1_1_0 {
-        let ipam = plugin.ipam().and_then(|ipam| Some(ipam.text("type").ok()??.to_owned()));
-        for kind in [Some(plugin.kind.clone()), ipam].into_iter().flatten() {
-            let plugin = Plugin { kind, ..plugin.clone() };
-            if !supported_versions(runtime, network, &plugin, version)?.contains(&Version::V1_1_0) {
-                return Ok(None);
-            }
-        }
-        request["cniVersion"] = Version::V1_1_0.as_str().into();
-    }
-    Ok(Some(request))
-}
-
-/// Whether a plugin has refused a network's configuration. Other errors name what is missing on the host.
-pub(crate) fn is_invalid_configuration(error: &Error) -> bool {
-    matches!(error.code, Code::InvalidConfig | Code::Decoding | Code::UnsupportedField)
-}
-
-/// The CNI versions that a plugin supports.
-///
-/// # Errors
-/// If the plugin does not exist, or does not support the version of the network.
-fn supported_versions(
-    runtime: &Runtime,
-    network: &Network,
-    plugin: &Plugin,
-    version: Version,
-) -> Result<Vec<Version>, Error> {
-    // libcni sends these values, because some plugins require them for every command.
-    let variables = ContainerVariables { netns: "dummy".into(), ifname: "dummy".into(), ..Default::default() };
-    let answer =
-        runtime.call(Command::Version.as_str(), plugin, &json!({"cniVersion": network.version}), &variables)?;
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let supported = answer["supportedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let supported: Vec<Version> = supported.filter_map(Version::from_text).collect();
-    if supported.contains(&version) {
-        return Ok(supported);
-    }
-    let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.kind);
-    let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
-    Err(Error::new(Code::IncompatibleVersion, msg)
-        .with_details(format!("change it to one of these: {}", names.join(", "))))
+    Ok(Output::new(text + "\n", json!({"network": network.name, "ready": true, "asked": has_status})))
 }

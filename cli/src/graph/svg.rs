@@ -1,6 +1,6 @@
 //! Draws networks as an SVG image. It has its own background, so that it can be read on light and dark pages.
 
-use super::{Container, Network, fit, wrap};
+use super::content::{Container, Network, fit, wrap};
 
 /// How many boxes for containers are in one row.
 const COLUMNS: usize = 3;

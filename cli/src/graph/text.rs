@@ -1,6 +1,6 @@
 //! Draws networks as a text for terminals.
 
-use super::{Container, Network, fit, wrap};
+use super::content::{Container, Network, fit, wrap};
 use crate::output::Style;
 
 /// The width of the output, in characters.

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use model::{KernelError, OwnerTag};
-use system::folder::file_names;
+use system::file::file_names;
 use system::lock::lock_dns;
 
 use crate::network_file::NetworkFile;

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::statfs;
-use system::folder::file_names;
+use system::file::file_names;
 use system::lock::lock_file;
 
 use crate::netns::{NSFS_MAGIC, THREAD_NETNS};

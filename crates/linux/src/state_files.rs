@@ -10,7 +10,7 @@ use model::{KernelError, StateFiles};
 use nix::fcntl::AtFlags;
 use nix::libc;
 use nix::unistd::linkat;
-use system::folder::file_names;
+use system::file::file_names;
 
 /// The state files of this host.
 #[derive(Debug, Default)]

@@ -1,0 +1,85 @@
+//! The contents of `cnm graph` as values.
+
+use serde::Serialize;
+
+use crate::output::{escape_control_characters, sort_key};
+
+/// How many containers of a network are drawn without `--no-trunc`.
+const MAX_CONTAINERS: usize = 20;
+
+/// A network with its containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Network {
+    pub(crate) name: String,
+    /// Docker's name of the driver. Empty if the network's file was deleted.
+    pub(crate) driver: String,
+    pub(crate) subnets: Vec<String>,
+    pub(crate) containers: Vec<Container>,
+    /// How many containers are not drawn.
+    pub(crate) more_containers: usize,
+    /// Ports that all hosts publish, with their containers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ports: Vec<String>,
+    /// Problems of the network itself.
+    pub(crate) problems: Vec<String>,
+}
+
+/// A container's interface in a network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Container {
+    pub(crate) name: String,
+    pub(crate) ifname: String,
+    /// Without prefix length.
+    pub(crate) addresses: Vec<String>,
+    /// Published ports: `8080→80/tcp`.
+    pub(crate) ports: Vec<String>,
+    pub(crate) problems: Vec<String>,
+}
+
+impl Network {
+    /// Sorts the containers by name.
+    pub(crate) fn sort(&mut self) {
+        self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));
+    }
+
+    /// Keeps only the first containers of a long list, and those with problems before others.
+    pub(crate) fn shorten(&mut self) {
+        if self.containers.len() > MAX_CONTAINERS {
+            self.containers.sort_by_key(|container| container.problems.is_empty());
+            self.more_containers = self.containers.len() - MAX_CONTAINERS;
+            self.containers.truncate(MAX_CONTAINERS);
+        }
+    }
+
+    /// The line for containers that are not drawn.
+    pub(super) fn more_text(&self) -> Option<String> {
+        (self.more_containers > 0).then(|| format!("… {} more (--no-trunc)", self.more_containers))
+    }
+}
+
+/// Shortens a text to `width` characters, and escapes control characters.
+pub(super) fn fit(text: &str, width: usize) -> String {
+    let text = escape_control_characters(text).replace(['\n', '\t'], " ");
+    if text.chars().count() <= width {
+        return text;
+    }
+    text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
+}
+
+/// Puts words into lines of at most `width` characters. Longer words are shortened.
+pub(super) fn wrap<'a>(words: impl IntoIterator<Item = &'a str>, separator: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        let word = fit(word, width);
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + separator.len() + word.chars().count() <= width => {
+                line.push_str(separator);
+                line.push_str(&word);
+            }
+            _ => lines.push(word),
+        }
+    }
+    lines
+}

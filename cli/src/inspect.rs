@@ -1,0 +1,180 @@
+//! Networks and endpoints in the JSON of `docker network ls` and `docker network inspect`.
+
+use std::net::IpAddr;
+
+use cni::json::Node;
+use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+use libcni::cache::{Attachment, NetnsState};
+use libcni::configuration::NetworkConfig;
+use libcni::container;
+use libcni::id::{hash, short_id};
+use model::interface::first_address;
+use networks::new_network::{AUX_ADDRESSES, static_addresses};
+use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};
+use serde_json::{Map, Value, json};
+
+use crate::template::{LABEL, go_time};
+
+/// Docker's word for the scope of networks on several hosts. Those of cnm do not need Swarm, so `cnm ls` says "cluster".
+fn scope_of_docker(network: &NetworkConfig) -> &'static str {
+    if scope(network) == "cluster" { "swarm" } else { "local" }
+}
+
+/// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown without root.
+pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, truncate: bool) -> Value {
+    let metadata = &network.metadata;
+    let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    json!({
+        "ID": if truncate { short_id(&metadata.id) } else { &metadata.id },
+        "Name": network.name,
+        "Driver": driver(network),
+        "Scope": scope_of_docker(network),
+        "IPv4": has_family(network, false).to_string(),
+        "IPv6": has_family(network, true).to_string(),
+        "Internal": is_internal(network).to_string(),
+        "Labels": labels.join(","),
+        LABEL: metadata.labels,
+        "CreatedAt": go_time(&network.created()),
+        "Subnets": network.subnets().join(", "),
+        "Endpoints": endpoints,
+    })
+}
+
+/// The JSON of `docker network inspect` for a network, with its endpoints and its CNI configuration. `endpoints` is unknown without
+/// root.
+pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>) -> Value {
+    let metadata = &network.metadata;
+    json!({
+        "Name": network.name,
+        "Id": metadata.id,
+        "Created": network.created(),
+        "Scope": scope_of_docker(network),
+        "Driver": driver(network),
+        "EnableIPv4": has_family(network, false),
+        "EnableIPv6": has_family(network, true),
+        "IPAM": {
+            "Driver": ipam_driver(network),
+            "Options": metadata.ipam_options,
+            "Config": ipam_configs(network),
+        },
+        "Internal": is_internal(network),
+        "Attachable": true,
+        "Ingress": false,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": false,
+        "Containers": endpoints.map(containers),
+        "Options": metadata.options,
+        "Labels": metadata.labels,
+        "Endpoints": endpoints.map(|all| all.iter().map(|endpoint| endpoint_json(endpoint)).collect::<Vec<_>>()),
+        "File": network.file,
+        "CniVersion": network.version,
+        "DisableCheck": network.disable_check,
+        "DisableGC": network.disable_gc,
+        "Plugins": network.plugins.iter().map(|plugin| json!(plugin.conf)).collect::<Vec<_>>(),
+    })
+}
+
+/// The addresses for containers, if they are only a host subnet: `10.7.0.128/25`, or `10.7.0.20-10.7.0.99`. `start` and `end` are the
+/// first and the last range of the subnet.
+fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
+    let address = |range: &Node<'_>, key: &str| range.text(key).ok().flatten()?.parse::<IpAddr>().ok();
+    let (first, last) = (address(start, "rangeStart"), address(end, "rangeEnd"));
+    let subnet: IpNet = start.text("subnet").ok().flatten()?.parse().ok()?;
+    first.or(last)?;
+    let (first, last) = (first.unwrap_or(subnet.network()), last.unwrap_or(subnet.broadcast()));
+    let mut parts = match (first, last) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
+        (IpAddr::V6(first), IpAddr::V6(last)) => IpSubnets::V6(Ipv6Subnets::new(first, last, 0)),
+        _ => return None,
+    };
+    match (parts.next(), parts.next()) {
+        (Some(whole), None) => Some(whole.to_string()),
+        _ => Some(format!("{first}-{last}")),
+    }
+}
+
+/// One entry for each subnet. It has several ranges if containers do not get some addresses between them.
+fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
+    let ranges = network.ranges();
+    let is_same = |one: &Node<'_>, other: &Node<'_>| one.text("subnet").ok() == other.text("subnet").ok();
+    let mut configs = Vec::new();
+    for (at, range) in ranges.iter().enumerate() {
+        if !ranges[..at].iter().any(|earlier| is_same(earlier, range)) {
+            let last = ranges.iter().rev().find(|other| is_same(other, range));
+            configs.push(ipam_config(network, range, last.unwrap_or(range)));
+        }
+    }
+    for (address, gateway) in static_addresses(&json!(network.ipam().map(|ipam| ipam.value()))) {
+        let mut config = json!({"Subnet": address.trunc()});
+        if let Some(gateway) = gateway {
+            config["Gateway"] = json!(gateway);
+        }
+        configs.push(config);
+    }
+    configs
+}
+
+fn ipam_config(network: &NetworkConfig, range: &Node<'_>, last: &Node<'_>) -> Value {
+    let mut config = json!({"Subnet": range.text("subnet").ok().flatten()});
+    let subnet = range.cidr("subnet").ok().flatten();
+    // The default of host-local. Each host of an overlay has its own gateway.
+    let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
+    if let Some(gateway) = range.ip("gateway").ok().flatten().or_else(|| first_address(subnet?).filter(|_| has_default))
+    {
+        config["Gateway"] = json!(gateway);
+    }
+    if let Some(addresses) = ip_range(range, last) {
+        config["IPRange"] = json!(addresses);
+    }
+    let addresses = network.ipam().and_then(|ipam| ipam.object(AUX_ADDRESSES).ok()?);
+    for (name, address) in addresses.iter().flat_map(|addresses| addresses.entries().unwrap_or_default()) {
+        if address.as_ip().is_ok_and(|address| subnet.is_some_and(|subnet| subnet.contains(&address))) {
+            config["AuxiliaryAddresses"][name] = json!(address.value());
+        }
+    }
+    config
+}
+
+/// The containers of a network by their ids. A container that has several interfaces is listed with the first one.
+fn containers(endpoints: &[&Attachment]) -> Value {
+    let mut containers = Map::new();
+    for endpoint in endpoints {
+        let address =
+            |v6: bool| endpoint.addresses().into_iter().find(|address| address.contains(':') == v6).unwrap_or_default();
+        containers.entry(container::engine_id(endpoint).unwrap_or(&endpoint.container_id)).or_insert_with(|| {
+            json!({
+                "Name": container::name_or_sandbox(endpoint),
+                "EndpointID": endpoint_id(endpoint),
+                "MacAddress": container::mac(endpoint).unwrap_or_default(),
+                "IPv4Address": address(false),
+                "IPv6Address": address(true),
+            })
+        });
+    }
+    Value::Object(containers)
+}
+
+/// The id of an endpoint: that of Docker, or a hash of what identifies it.
+fn endpoint_id(attachment: &Attachment) -> String {
+    let Attachment { network, container_id, ifname, .. } = attachment;
+    if container::engine_id(attachment).is_some() {
+        return container_id.clone();
+    }
+    hash(&format!("{network} {container_id} {ifname}"))
+}
+
+/// An interface that is connected to a network, for `--json`.
+pub(crate) fn endpoint_json(attachment: &Attachment) -> Value {
+    json!({
+        "network": attachment.network,
+        "containerID": attachment.container_id,
+        "ifname": attachment.ifname,
+        "sandbox": attachment.netns,
+        "addresses": attachment.addresses(),
+        "alive": match attachment.netns_state() {
+            NetnsState::Exists => Some(true),
+            NetnsState::Deleted => Some(false),
+            NetnsState::Unknown => None,
+        },
+    })
+}

@@ -1,0 +1,149 @@
+//! The command `cnm`: parses the command line, calls the crate `networks`, and prints the result.
+
+mod arguments;
+mod commands;
+mod filter;
+mod graph;
+mod ingress_ports;
+mod inspect;
+mod output;
+mod rootless;
+mod template;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use arguments::{Command, NetworkCommand, SandboxCommand};
+use cni::{Code, Error, Version};
+use commands::{connect, install, network, overlay, prune, repair, sandbox, status};
+use docker_driver::Containers;
+use libcni::runtime::Runtime;
+use networks::privileges::require_root;
+use output::{Output, Style, escape_control_characters};
+use serde_json::json;
+
+/// Executes the command line of this process. `units` are the names and contents of the systemd units to install.
+#[must_use]
+pub fn run(units: &[(&str, &str)]) -> ExitCode {
+    arguments::complete();
+    let (command, json) = match arguments::parse(std::env::args_os(), &|name| std::env::var(name).ok()) {
+        Ok(parsed) => parsed,
+        // Asking for help is such an error, too. It is printed on stdout, and the exit status is 0.
+        Err(error) => {
+            let _ = error.print();
+            return u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from);
+        }
+    };
+
+    let printed = run_command(command, units).and_then(|output| print_output(&output, json).map(|()| output.errors));
+    let errors = printed.unwrap_or_else(|error| vec![error]);
+    errors.iter().for_each(|error| print_error(error, json));
+    if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
+    let (runtime, style) = (Runtime::from_environment(), Style::for_stream(&io::stdout()));
+    match command {
+        Command::Network(command) | Command::NetworkGroup(command) => run_network_command(&runtime, command, style),
+        Command::Sandbox(SandboxCommand::Create { name }) => {
+            require_root().and_then(|()| sandbox::create(&name, style))
+        }
+        Command::Sandbox(SandboxCommand::Rm { name, force }) => {
+            require_root().and_then(|()| sandbox::remove(&runtime, &name, force, style))
+        }
+        Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
+        Command::Overlay => require_root().and_then(|()| overlay::overlay(style)),
+        Command::Completion { shell } => {
+            let script = arguments::completion(shell);
+            Ok(Output::new(script.clone(), json!({"script": script})))
+        }
+        Command::Install { folder } => require_root().and_then(|()| install::install(&folder, units)),
+        Command::Man { directory } => {
+            arguments::write_manual(&directory).map_err(|error| {
+                Error::new(Code::Io, format!("cannot write the manual pages to {}: {error}", directory.display()))
+                    .with_details("create the directory first")
+            })?;
+            Ok(Output::new(String::new(), json!({"directory": directory})))
+        }
+        Command::Version => {
+            let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
+            let version = env!("CARGO_PKG_VERSION");
+            let text = format!("cnm {version}\nCNI versions: {}\n", versions.join(", "));
+            Ok(Output::new(text, json!({"version": version, "cniVersions": versions})))
+        }
+    }
+}
+
+fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
+    rootless::enter_namespaces(runtime, &command)?;
+    if command.is_change() {
+        prepare_change()?;
+    }
+    match command {
+        NetworkCommand::Create(arguments) => network::create(runtime, arguments),
+        NetworkCommand::Rm(arguments) => Ok(network::remove(runtime, &arguments)),
+        NetworkCommand::Ls(arguments) => network::list(runtime, &arguments, style),
+        NetworkCommand::Inspect(arguments) => network::inspect(runtime, &arguments, style),
+        NetworkCommand::Graph(arguments) => commands::graph::graph(runtime, &arguments, style),
+        NetworkCommand::Exists { network } => network::exists(runtime, &network),
+        NetworkCommand::Connect(arguments) => connect::connect(runtime, arguments, style),
+        NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, arguments, false, style),
+        NetworkCommand::Del(arguments) => connect::disconnect(runtime, arguments, true, style),
+        NetworkCommand::Check(arguments) => {
+            require_root()?;
+            docker_driver::catch_up(runtime, Containers::New);
+            connect::check(runtime, arguments, style)
+        }
+        // It depends on the network whether this needs root.
+        NetworkCommand::Status { network } => status::status(runtime, &network, style),
+        NetworkCommand::Prune(arguments) => {
+            require_root()?;
+            // Before signals are blocked, so that Ctrl-C works while it asks.
+            let unused = prune::choose_unused_networks(runtime, &arguments)?;
+            prepare_change()?;
+            prune::prune(runtime, arguments, &unused, style)
+        }
+        NetworkCommand::Repair(arguments) => repair::repair(runtime, &arguments, style),
+        NetworkCommand::Update { .. } => {
+            Err(Error::config("a network cannot be changed by a command").with_details(format!(
+                "edit its file in {}; containers that are already connected keep their settings",
+                runtime.config_dir.display()
+            )))
+        }
+        NetworkCommand::Reload { .. } => Err(Error::config("there is no command reload")
+            .with_details("`cnm repair` restores the firewall rules of all containers, and everything else")),
+    }
+}
+
+/// Checks that the user is root, and blocks signals: Ctrl-C ends only the running plugin. `cnm` then undoes what was done.
+fn prepare_change() -> Result<(), Error> {
+    require_root()?;
+    system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
+}
+
+fn print_output(output: &Output, json: bool) -> Result<(), Error> {
+    let text = if json { format!("{:#}\n", output.json) } else { output.text.clone() };
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+        // The reader has closed the pipe, for example `cnm ls | head -1`.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.map_err(|error| Error::new(Code::Io, format!("cannot write to stdout: {error}"))),
+    }
+}
+
+/// Prints an error. One without a message is only the exit status of `cnm network exists`.
+fn print_error(error: &Error, json: bool) {
+    if error.msg.is_empty() {
+        return;
+    }
+    let mut stderr = io::stderr().lock();
+    let text = if json {
+        error.print(None)
+    } else {
+        let label = Style::for_stream(&stderr).bold_red("error:");
+        let details = if error.details.is_empty() { String::new() } else { format!("\n  {}", error.details) };
+        format!("{label} {}", escape_control_characters(&format!("{}{details}", error.msg)))
+    };
+    // Ignore errors: there is no other place to report them.
+    let _ = writeln!(stderr, "{text}");
+}

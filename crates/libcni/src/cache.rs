@@ -1,0 +1,393 @@
+//! The attachments that libcni saves in `/var/lib/cni/results`, one file for each.
+//!
+//! Names and contents of the files are those of libcni. So `cnm` can detach what podman, cnitool and other users of libcni have
+//! attached, and they can detach what `cnm` has attached.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cni::{Code, Error};
+use ipnet::IpNet;
+use linux::named_netns;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use system::file::{self, Access, Durability};
+
+/// The value of `kind` in the files.
+const KIND: &str = "cniCacheV1";
+
+/// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take (Unix time). No
+/// plugin gets it.
+pub const STARTING_UNTIL: &str = "dockerStartingUntil";
+
+/// Seconds since 1970.
+pub fn unix_time() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
+pub type Object = Map<String, Value>;
+
+/// An interface in a network namespace that is attached to a network.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Attachment {
+    /// Name of the network.
+    pub network: String,
+    /// `CNI_CONTAINERID`.
+    pub container_id: String,
+    /// `CNI_IFNAME`.
+    pub ifname: String,
+    /// Path of the network namespace, which may be deleted. Empty if it is unknown.
+    pub netns: String,
+    /// The network configuration that ADD used.
+    pub config: Vec<u8>,
+    /// The keys and values of `CNI_ARGS`.
+    pub args: Vec<(String, String)>,
+    /// The values for capabilities, such as port mappings.
+    pub capabilities: Object,
+    /// The result of ADD.
+    pub result: Option<Object>,
+}
+
+/// The content of a file, with the order of libcni's fields.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct FileContent {
+    kind: String,
+    container_id: String,
+    config: Option<String>,
+    if_name: String,
+    network_name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    netns: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cni_args: Option<Vec<(String, String)>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    capability_args: Option<Object>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    result: Option<Object>,
+}
+
+/// Whether the network namespace of an attachment exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NetnsState {
+    /// Its path is a network namespace.
+    Exists,
+    /// Its path is none. A process may still be in the namespace.
+    Deleted,
+    /// The file does not contain the path, or the runtime is about to create the namespace.
+    Unknown,
+}
+
+impl Attachment {
+    fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
+        let content = FileContent {
+            kind: KIND.into(),
+            container_id: self.container_id.clone(),
+            config: Some(BASE64.encode(&self.config)),
+            if_name: self.ifname.clone(),
+            network_name: self.network.clone(),
+            netns: Some(self.netns.clone()).filter(|netns| !netns.is_empty()),
+            cni_args: Some(self.args.clone()).filter(|args| !args.is_empty()),
+            capability_args: Some(self.capabilities.clone()).filter(|capabilities| !capabilities.is_empty()),
+            result: self.result.clone().filter(|result| !result.is_empty()),
+        };
+        // Go's encoder escapes these characters. They occur only in strings, so they can be replaced in the whole text.
+        let escapes =
+            [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
+        let text = serde_json::to_string(&content)?;
+        Ok(escapes.iter().fold(text, |text, (character, escape)| text.replace(*character, escape)).into_bytes())
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+        let content: FileContent = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if content.kind != KIND {
+            return Err(format!("kind is {:?}, not {KIND}", content.kind));
+        }
+        if content.network_name.is_empty() || content.container_id.is_empty() || content.if_name.is_empty() {
+            return Err("networkName, containerId or ifName is empty".into());
+        }
+
+        let config = BASE64.decode(content.config.unwrap_or_default()).map_err(|error| format!("config: {error}"))?;
+        // libcni before 1.2 (podman and containerd of Debian 12) does not save the path, but most results contain it.
+        let netns = content.netns.or_else(|| netns_of_result(content.result.as_ref()?)).unwrap_or_default();
+        Ok(Self {
+            network: content.network_name,
+            container_id: content.container_id,
+            ifname: content.if_name,
+            netns,
+            config,
+            args: content.cni_args.unwrap_or_default(),
+            capabilities: content.capability_args.unwrap_or_default(),
+            result: content.result,
+        })
+    }
+
+    /// Whether the network namespace exists.
+    pub fn netns_state(&self) -> NetnsState {
+        if self.netns.is_empty() {
+            NetnsState::Unknown
+        } else if named_netns::is_namespace(Path::new(&self.netns)) {
+            NetnsState::Exists
+        } else if self.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64) > Some(unix_time()) {
+            NetnsState::Unknown
+        } else {
+            NetnsState::Deleted
+        }
+    }
+
+    /// The IP addresses in the result.
+    pub fn addresses(&self) -> Vec<&str> {
+        let Some(result) = &self.result else { return Vec::new() };
+        let addresses = result.get("ips").and_then(Value::as_array).into_iter().flatten().map(|ip| ip.get("address"));
+        // Results before CNI 0.3.0 have one address of each family.
+        let old = ["ip4", "ip6"].into_iter().map(|key| result.get(key).and_then(|ip| ip.get("ip")));
+        addresses.chain(old).flatten().filter_map(Value::as_str).collect()
+    }
+
+    /// The IP addresses in the result, without prefix lengths.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses().into_iter().filter_map(|address| Some(address.parse::<IpNet>().ok()?.addr()))
+    }
+}
+
+/// The attachments to the network with this name.
+pub fn attached_to<'a>(attachments: &'a [Attachment], network: &'a str) -> impl Iterator<Item = &'a Attachment> {
+    attachments.iter().filter(move |attachment| attachment.network == network)
+}
+
+/// The path of the network namespace in a result of ADD.
+fn netns_of_result(result: &Object) -> Option<String> {
+    let interfaces = result.get("interfaces")?.as_array()?;
+    let mut paths = interfaces.iter().filter_map(|interface| interface.get("sandbox")?.as_str());
+    paths.find(|path| !path.is_empty()).map(str::to_owned)
+}
+
+/// The files of libcni.
+#[derive(Debug, Clone)]
+pub struct Cache {
+    directory: PathBuf,
+}
+
+/// What [`Cache::read`] has found.
+#[derive(Debug, Default)]
+pub struct CacheContent {
+    /// Sorted by file name.
+    pub attachments: Vec<Attachment>,
+    /// Files that cannot be read, and the reasons.
+    pub invalid_files: Vec<(PathBuf, String)>,
+}
+
+impl Cache {
+    /// `directory` is `/var/lib/cni`, except in tests.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into() }
+    }
+
+    fn results(&self) -> PathBuf {
+        self.directory.join("results")
+    }
+
+    /// The directories in which runtimes let libcni save its files: the default, that of Multus, and that of cri-dockerd.
+    fn all_results(&self) -> [PathBuf; 3] {
+        [self.results(), self.directory.join("multus/results"), self.directory.join("cache/results")]
+    }
+
+    /// Reads all attachments. There are none if the directories do not exist.
+    ///
+    /// # Errors
+    /// Code 5 if a directory cannot be read.
+    pub fn read(&self) -> Result<CacheContent, Error> {
+        let mut files = Vec::new();
+        for directory in self.all_results() {
+            let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
+            match list() {
+                Ok(listed) => files.extend(listed),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(io_error(&format!("cannot read {}", directory.display()), &error)),
+            }
+        }
+        files.sort();
+
+        let mut content = CacheContent::default();
+        for file in files {
+            match fs::read(&file) {
+                // Another process has deleted the file since it was listed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => content.invalid_files.push((file, error.to_string())),
+                Ok(bytes) => match Attachment::from_bytes(&bytes) {
+                    Ok(attachment) => content.attachments.push(attachment),
+                    Err(reason) => content.invalid_files.push((file, reason)),
+                },
+            }
+        }
+        Ok(content)
+    }
+
+    /// Saves an attachment. If that fails, an existing file is unchanged.
+    ///
+    /// # Errors
+    /// Code 5 if the file cannot be written.
+    pub fn write(&self, attachment: &Attachment) -> Result<(), Error> {
+        let path = self.results().join(file_name(attachment));
+        let bytes =
+            attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
+        // libcni reads every file in `results`, so the temporary file must be outside.
+        let temporary = self.directory.join(format!(".result-{}", std::process::id()));
+        file::replace(&path, &temporary, &bytes, Access::Private, Durability::Synced)
+            .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
+    }
+
+    /// Reads an attachment again. `None` if it is not saved any more.
+    pub fn read_again(&self, attachment: &Attachment) -> Option<Attachment> {
+        let read =
+            |directory: &PathBuf| Attachment::from_bytes(&fs::read(directory.join(file_name(attachment))).ok()?).ok();
+        self.all_results().iter().find_map(read)
+    }
+
+    /// Whether an attachment is still saved.
+    pub fn contains(&self, attachment: &Attachment) -> bool {
+        self.all_results().iter().any(|directory| directory.join(file_name(attachment)).exists())
+    }
+
+    /// Deletes the file of an attachment, if it exists.
+    ///
+    /// # Errors
+    /// Code 5 if the file cannot be deleted.
+    pub fn remove(&self, attachment: &Attachment) -> Result<(), Error> {
+        for directory in self.all_results() {
+            let path = directory.join(file_name(attachment));
+            file::remove(&path).map_err(|error| io_error(&format!("cannot delete {}", path.display()), &error))?;
+        }
+        Ok(())
+    }
+}
+
+/// The three parts are valid names of a network, a container and an interface, which contain no slash.
+fn file_name(attachment: &Attachment) -> String {
+    format!("{}-{}-{}", attachment.network, attachment.container_id, attachment.ifname)
+}
+
+fn io_error(what: &str, error: &io::Error) -> Error {
+    let details = if error.kind() == io::ErrorKind::PermissionDenied { "run cnm as root" } else { "" };
+    Error::new(Code::Io, format!("{what}: {error}")).with_details(details)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attachment() -> Attachment {
+        Attachment {
+            network: "net1".into(),
+            container_id: "cnitool-77383ca0a0715733ca6f".into(),
+            ifname: "eth0".into(),
+            netns: "/run/netns/a".into(),
+            config: br#"{"name":"net1"}"#.to_vec(),
+            args: vec![("IP".into(), "10.0.0.9".into())],
+            capabilities: serde_json::from_str(r#"{"mac":"a<b"}"#).unwrap(),
+            result: serde_json::from_str(r#"{"ips":[{"address":"10.0.0.9/24"}],"dns":{},"cniVersion":"1.0.0"}"#)
+                .unwrap(),
+        }
+    }
+
+    /// The bytes that libcni 1.1.2 writes for the same attachment.
+    const LIBCNI_FILE: &str = concat!(
+        r#"{"kind":"cniCacheV1","containerId":"cnitool-77383ca0a0715733ca6f","config":"eyJuYW1lIjoibmV0MSJ9","#,
+        r#""ifName":"eth0","networkName":"net1","netns":"/run/netns/a","cniArgs":[["IP","10.0.0.9"]],"#,
+        r#""capabilityArgs":{"mac":"a\u003cb"},"#,
+        r#""result":{"cniVersion":"1.0.0","dns":{},"ips":[{"address":"10.0.0.9/24"}]}}"#
+    );
+
+    #[test]
+    fn files_have_the_same_bytes_as_those_of_libcni() {
+        assert_eq!(String::from_utf8(attachment().to_bytes().unwrap()).unwrap(), LIBCNI_FILE);
+        assert_eq!(Attachment::from_bytes(LIBCNI_FILE.as_bytes()).unwrap(), attachment());
+        assert_eq!(attachment().addresses(), ["10.0.0.9/24"]);
+    }
+
+    #[test]
+    fn empty_fields_are_omitted() {
+        let bare = Attachment {
+            netns: String::new(),
+            args: vec![],
+            capabilities: Object::new(),
+            result: None,
+            ..attachment()
+        };
+        let text = String::from_utf8(bare.to_bytes().unwrap()).unwrap();
+        assert!(text.ends_with(r#""ifName":"eth0","networkName":"net1"}"#), "{text}");
+        assert_eq!(Attachment::from_bytes(text.as_bytes()).unwrap(), bare);
+    }
+
+    #[test]
+    fn without_a_path_the_namespace_is_read_from_the_result() {
+        let bare = LIBCNI_FILE.replace(r#""netns":"/run/netns/a","#, "");
+        assert_eq!(Attachment::from_bytes(bare.as_bytes()).unwrap().netns_state(), NetnsState::Unknown);
+        let with_interfaces =
+            bare.replace(r#""dns":{}"#, r#""interfaces":[{"name":"b"},{"name":"eth0","sandbox":"/x/y"}]"#);
+        let attachment = Attachment::from_bytes(with_interfaces.as_bytes()).unwrap();
+        assert_eq!((attachment.netns.as_str(), attachment.netns_state()), ("/x/y", NetnsState::Deleted));
+    }
+
+    #[test]
+    fn invalid_files_are_listed_separately() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::new(directory.path());
+        assert!(cache.read().unwrap().attachments.is_empty());
+        cache.write(&attachment()).unwrap();
+        let corrupt =
+            [("half", &LIBCNI_FILE[..99]), ("empty", ""), ("old", r#"{"cniVersion":"0.4.0"}"#), ("list", "[]")];
+        for (name, text) in corrupt {
+            fs::write(cache.results().join(name), text).unwrap();
+        }
+        fs::create_dir(cache.results().join("folder")).unwrap();
+        let content = cache.read().unwrap();
+        assert_eq!(content.attachments, [attachment()]);
+        assert_eq!(content.invalid_files.len(), 5);
+        assert_eq!(attached_to(&content.attachments, "net1").count(), 1);
+        assert_eq!(attached_to(&content.attachments, "net").count(), 0);
+    }
+
+    #[test]
+    fn write_replaces_the_file_and_leaves_no_temporary_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::new(directory.path());
+        cache.write(&attachment()).unwrap();
+        cache.write(&Attachment { netns: "/run/netns/b".into(), ..attachment() }).unwrap();
+        let content = cache.read().unwrap();
+        assert_eq!((content.attachments.len(), content.attachments[0].netns.as_str()), (1, "/run/netns/b"));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+        cache.remove(&attachment()).unwrap();
+        cache.remove(&attachment()).unwrap();
+        assert!(cache.read().unwrap().attachments.is_empty());
+    }
+
+    #[test]
+    fn attachments_of_multus_and_cri_dockerd_are_read_and_removed() {
+        for name in ["multus", "cache"] {
+            let directory = tempfile::tempdir().unwrap();
+            let other = directory.path().join(name);
+            Cache::new(&other).write(&attachment()).unwrap();
+            let cache = Cache::new(directory.path());
+            assert_eq!(cache.read().unwrap().attachments, [attachment()], "{name}");
+            cache.remove(&attachment()).unwrap();
+            assert!(Cache::new(&other).read().unwrap().attachments.is_empty(), "{name}");
+        }
+    }
+
+    #[test]
+    fn write_fails_when_the_directory_is_a_file() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("results"), "a file, not a directory").unwrap();
+        let error = Cache::new(directory.path()).write(&attachment()).unwrap_err();
+        assert_eq!(error.code, Code::Io);
+        assert!(error.msg.contains("results/net1-cnitool-77383ca0a0715733ca6f-eth0"), "{error}");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,365 @@
+//! Network configurations: the files in `/etc/cni/net.d`, read like libcni 1.3 reads them.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use cni::json::{Json, Node};
+use cni::{Code, Error, Version};
+use ipnet::IpNet;
+use serde_json::{Value, json};
+
+use crate::metadata::Metadata;
+
+/// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces them.
+const BUILT_IN: [&str; 3] = [
+    include_str!("../../../conf-examples/bridge.conflist"),
+    include_str!("../../../conf-examples/host.conflist"),
+    include_str!("../../../conf-examples/none.conflist"),
+];
+
+/// The name of `docker run --network` for the default network. No new network can have it.
+pub const PREDEFINED: &str = "default";
+/// The time of networks that have no file, as Docker prints it.
+const NO_TIME: &str = "0001-01-01T00:00:00Z";
+
+/// A network: a list of plugins with a name.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NetworkConfig {
+    /// `name`.
+    pub name: String,
+    /// The version for the requests to the plugins: `cniVersion`, or the highest known one of `cniVersions`. It may be unknown.
+    /// Empty means 0.1.0.
+    pub version: String,
+    /// `disableCheck`: CHECK succeeds without calling the plugins.
+    pub disable_check: bool,
+    /// `disableGC`: GC does nothing.
+    pub disable_gc: bool,
+    /// In the order of ADD. There is at least one.
+    pub plugins: Vec<Plugin>,
+    /// The configuration that is saved with each attachment, because DEL may come after the file was deleted.
+    pub bytes: Vec<u8>,
+    /// Empty if the network is built in, or the configuration was saved with an attachment.
+    pub file: PathBuf,
+    /// What engines know about the network.
+    pub metadata: Metadata,
+}
+
+/// A plugin of a network.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Plugin {
+    /// `type`: the name of the plugin's executable.
+    pub kind: String,
+    /// The plugin's part of the file.
+    pub conf: Json,
+    /// The capabilities that are `true`.
+    pub capabilities: Vec<String>,
+}
+
+impl NetworkConfig {
+    /// Reads a list of plugins (`.conflist`).
+    ///
+    /// # Errors
+    /// If the configuration is invalid. The message does not name the file.
+    pub fn from_list(bytes: &[u8], file: &Path) -> Result<Self, Error> {
+        let document = Json::parse(bytes)?;
+        let conf = Node::root(&document);
+        let name = conf.required_text("name")?.to_owned();
+        cni::validate_network_name(&name)?;
+
+        let mut plugins = conf.list("plugins")?.iter().map(Plugin::parse).collect::<Result<Vec<_>, _>>()?;
+        let mut bytes = bytes.to_vec();
+        if !flag(&conf, "loadOnlyInlinedPlugins")? {
+            let more = plugins_in_directory(&file.with_file_name(&name))?;
+            if !more.is_empty() {
+                plugins.extend(more);
+                bytes = with_all_plugins(&document, &plugins);
+            }
+        }
+        if plugins.is_empty() {
+            return Err(Error::config(format!(
+                "no plugins: add them to the list \"plugins\", or to the folder {name}"
+            )));
+        }
+
+        Ok(Self {
+            version: version(&conf)?,
+            disable_check: flag(&conf, "disableCheck")?,
+            disable_gc: flag(&conf, "disableGC")?,
+            metadata: Metadata::parse(&name, &bytes),
+            name,
+            plugins,
+            bytes,
+            file: file.to_owned(),
+        })
+    }
+
+    /// Reads the configuration of a single plugin (`.conf` or `.json`).
+    ///
+    /// # Errors
+    /// If the configuration is invalid. The message does not name the file.
+    pub fn from_single_plugin(bytes: &[u8], file: &Path) -> Result<Self, Error> {
+        let document = Json::parse(bytes)?;
+        let conf = Node::root(&document);
+        if conf.get("type")?.is_none() && conf.get("plugins")?.is_some() {
+            return Err(Error::config("this is a list of plugins: rename the file to .conflist"));
+        }
+        let plugin = Plugin::parse(&conf)?;
+        let name = conf.required_text("name")?.to_owned();
+        cni::validate_network_name(&name)?;
+        let version = conf.text("cniVersion")?.unwrap_or_default().to_owned();
+        let bytes = json!({"cniVersion": version, "name": name, "plugins": [document]}).to_string().into_bytes();
+        let (metadata, file) = (Metadata::parse(&name, &bytes), file.to_owned());
+        Ok(Self {
+            name,
+            version,
+            disable_check: false,
+            disable_gc: false,
+            plugins: vec![plugin],
+            bytes,
+            file,
+            metadata,
+        })
+    }
+
+    /// Reads the configuration that was saved with an attachment. `directory` may have a directory with more plugins of the network,
+    /// which libcni does not save.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
+        let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
+        let read = if is_list { Self::from_list } else { Self::from_single_plugin };
+        Ok(Self { file: PathBuf::new(), ..read(bytes, &directory.join("saved"))? })
+    }
+
+    /// The version as a value.
+    ///
+    /// # Errors
+    /// Code 1 if the version is unknown.
+    pub fn known_version(&self) -> Result<Version, Error> {
+        if self.version.is_empty() {
+            return Ok(Version::V0_1_0);
+        }
+        Version::from_text(&self.version).ok_or_else(|| {
+            let known: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
+            let msg = format!("network {}: cniVersion {:?} is unknown", self.name, self.version);
+            Error::new(Code::IncompatibleVersion, msg)
+                .with_details(format!("change it to one of these: {}", known.join(", ")))
+        })
+    }
+
+    /// The configuration of the network's IPAM plugin.
+    pub fn ipam(&self) -> Option<Node<'_>> {
+        self.plugins.iter().find_map(Plugin::ipam)
+    }
+
+    /// The objects with a `subnet` in the configurations of the IPAM plugins.
+    pub fn ranges(&self) -> Vec<Node<'_>> {
+        let mut all_ranges = Vec::new();
+        for ipam in self.plugins.iter().filter_map(Plugin::ipam) {
+            let sets = ipam.list("ranges").unwrap_or_default();
+            let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
+            all_ranges
+                .extend([ipam].into_iter().chain(ranges).filter(|range| matches!(range.text("subnet"), Ok(Some(_)))));
+        }
+        all_ranges
+    }
+
+    /// The subnets in the configurations of the IPAM plugins, without duplicates.
+    pub fn subnets(&self) -> Vec<String> {
+        let mut subnets = Vec::new();
+        for subnet in self.ranges().iter().filter_map(|range| range.text("subnet").ok().flatten()) {
+            if !subnets.iter().any(|known| known == subnet) {
+                subnets.push(subnet.to_owned());
+            }
+        }
+        subnets
+    }
+
+    /// The valid ones of [`NetworkConfig::subnets`].
+    pub fn ip_subnets(&self) -> Vec<IpNet> {
+        self.subnets().iter().filter_map(|subnet| subnet.parse().ok()).collect()
+    }
+
+    /// Whether the network exists without a file.
+    pub fn is_built_in(&self) -> bool {
+        self.file.as_os_str().is_empty()
+    }
+
+    /// When the file was written.
+    pub fn modified(&self) -> Option<SystemTime> {
+        fs::metadata(&self.file).and_then(|file| file.modified()).ok()
+    }
+
+    /// When the file was written, like `2026-12-18T16:38:19Z`.
+    pub fn created(&self) -> String {
+        self.modified().map_or_else(|| NO_TIME.to_owned(), |time| humantime::format_rfc3339_seconds(time).to_string())
+    }
+}
+
+impl Plugin {
+    fn parse(conf: &Node<'_>) -> Result<Self, Error> {
+        let kind = conf.required_text("type")?.to_owned();
+        // libcni refuses files in which these keys have values of the wrong type.
+        if let Some(ipam) = conf.object("ipam")? {
+            ipam.text("type")?;
+        }
+        conf.object("dns")?;
+        let mut capabilities = Vec::new();
+        if let Some(declared) = conf.object("capabilities")? {
+            for (name, _) in declared.entries()? {
+                if declared.flag(name)? {
+                    capabilities.push(name.to_owned());
+                }
+            }
+        }
+        Ok(Self { kind, conf: conf.value().clone(), capabilities })
+    }
+
+    /// The configuration of the IPAM plugin.
+    pub fn ipam(&self) -> Option<Node<'_>> {
+        Node::root(&self.conf).object("ipam").ok().flatten()
+    }
+
+    /// The configuration for the plugin's stdin: its part of the file with the name and the version of the network.
+    pub fn request(&self, network: &NetworkConfig) -> Value {
+        let mut request = json!(self.conf);
+        request["name"] = json!(network.name);
+        request["cniVersion"] = json!(network.version);
+        request
+    }
+}
+
+/// What [`read_directory`] has found.
+#[derive(Debug, Default)]
+pub struct Directory {
+    /// In the order of their files.
+    pub networks: Vec<NetworkConfig>,
+    /// Files that cannot be used, and the reasons.
+    pub invalid_files: Vec<(PathBuf, String)>,
+}
+
+/// Finds a network by its name, or by the beginning of its id, if no other network's id has the same beginning.
+pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
+    networks.iter().find(|network| network.name == argument).or_else(|| {
+        let mut by_id =
+            networks.iter().filter(|network| !argument.is_empty() && network.metadata.id.starts_with(argument));
+        by_id.next().filter(|_| by_id.next().is_none())
+    })
+}
+
+/// The first file of a directory, in the order of containerd and CRI-O, which use it for pods.
+///
+/// # Errors
+/// Code 5 if the directory cannot be read.
+pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
+    let files = files(directory, &["conf", "conflist", "json"]);
+    let files = files.map_err(|error| Error::new(Code::Io, format!("cannot read {}: {error}", directory.display())))?;
+    Ok(files.into_iter().next())
+}
+
+/// Reads all networks of a directory, and adds the built-in ones. It may be missing.
+///
+/// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in libcni. If the
+/// user may not read the directory, it is listed as an invalid file.
+///
+/// # Errors
+/// Code 5 if the directory cannot be read.
+pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
+    let failed =
+        |error| Error::new(Code::Io, format!("cannot read network configurations in {}: {error}", directory.display()));
+    let lists = files(directory, &["conflist"]).map_err(failed)?;
+    let single_plugins = files(directory, &["conf", "json"]).map_err(failed)?;
+
+    let mut content = Directory::default();
+    if let Err(error) = fs::read_dir(directory)
+        && error.kind() == io::ErrorKind::PermissionDenied
+    {
+        content.invalid_files.push((directory.to_owned(), error.to_string()));
+    }
+    for file in lists.into_iter().chain(single_plugins) {
+        let is_list = file.extension().is_some_and(|extension| extension == "conflist");
+        let parse = if is_list { NetworkConfig::from_list } else { NetworkConfig::from_single_plugin };
+        let network = fs::read(&file)
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| parse(&bytes, &file).map_err(|error| error.to_string()));
+        match network {
+            Ok(network) if content.networks.iter().any(|other| other.name == network.name) => {
+                content.invalid_files.push((file, format!("an earlier file defines the network {}", network.name)));
+            }
+            Ok(network) => content.networks.push(network),
+            Err(reason) => content.invalid_files.push((file, reason)),
+        }
+    }
+
+    for text in BUILT_IN {
+        let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
+        if content.networks.iter().all(|other| other.name != network.name) {
+            content.networks.push(network);
+        }
+    }
+    Ok(content)
+}
+
+/// The files of a directory that have one of these extensions, sorted. There are none if it does not exist, or if only root may read
+/// it, as after the start of containerd: other users have networks of their own.
+fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    files.retain(|path| {
+        path.extension().is_some_and(|have| extensions.iter().any(|want| have == *want)) && !path.is_dir()
+    });
+    files.sort();
+    Ok(files)
+}
+
+/// The plugins in the directory beside a list that has the network's name. libcni appends them to the list.
+fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
+    let read = |path: &PathBuf| {
+        let bytes = fs::read(path).map_err(|error| Error::new(Code::Io, error.to_string()))?;
+        Plugin::parse(&Node::root(&Json::parse(&bytes)?))
+    };
+    files(directory, &["conf"])
+        .map_err(|error| Error::new(Code::Io, format!("{}: {error}", directory.display())))?
+        .iter()
+        .map(|path| read(path).map_err(|error| error.context(path.display())))
+        .collect()
+}
+
+/// The list with the plugins of the directory, so that DEL does not need the directory.
+fn with_all_plugins(document: &Json, plugins: &[Plugin]) -> Vec<u8> {
+    let mut document = document.clone();
+    document.set("loadOnlyInlinedPlugins", true.into());
+    document.set("plugins", Json::Array(plugins.iter().map(|plugin| plugin.conf.clone()).collect()));
+    document.to_string().into_bytes()
+}
+
+/// Reads a boolean. libcni also accepts the strings "true" and "false" in any letter case.
+fn flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
+    match conf.get(key)?.map(|node| node.value()) {
+        Some(Json::String(text)) if text.eq_ignore_ascii_case("true") => Ok(true),
+        Some(Json::String(text)) if text.eq_ignore_ascii_case("false") => Ok(false),
+        _ => conf.flag(key),
+    }
+}
+
+/// The highest known version of `cniVersions` and `cniVersion`. If none is known, `cniVersion`.
+fn version(conf: &Node<'_>) -> Result<String, Error> {
+    let single = conf.text("cniVersion")?.unwrap_or_default();
+    let all = conf.strings("cniVersions")?;
+    if all.is_empty() {
+        return Ok(single.to_owned());
+    }
+    let highest = all.into_iter().chain([single]).filter_map(Version::from_text).max();
+    Ok(highest.map_or_else(|| single.to_owned(), |version| version.as_str().to_owned()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+//! Containers of podman, nerdctl and other users of libcni, found by the attachments that they have saved.
+
+use std::collections::BTreeSet;
+
+use cni::{Code, Error};
+use serde_json::Value;
+
+use crate::cache::{Attachment, NetnsState};
+use crate::id::SHORT_ID;
+use crate::sandbox::short_name;
+
+/// The keys of `CNI_ARGS` that have the container's name: those of podman and Kubernetes, and of nerdctl.
+const NAME_KEYS: [&str; 2] = [POD_NAME, "NERDCTL_CNI_DHCP_HOSTNAME"];
+/// The key with which `cnm` passes the name of a sandbox to the plugins, like podman.
+pub const POD_NAME: &str = "K8S_POD_NAME";
+/// The key with which Kubernetes passes the id of the sandbox, and `cnm` that of Docker's container, whose endpoints have other ids.
+pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
+
+/// The name of an attachment's container, if the runtime has passed it to the plugins.
+pub fn name(attachment: &Attachment) -> Option<&str> {
+    let name = |wanted: &&str| attachment.args.iter().find(|(key, _)| key == wanted).map(|(_, name)| name.as_str());
+    NAME_KEYS.iter().find_map(name)
+}
+
+/// The id of an attachment's container, if it is another one than that of the attachment.
+pub fn engine_id(attachment: &Attachment) -> Option<&str> {
+    attachment.args.iter().find(|(key, _)| key == ENGINE_ID).map(|(_, id)| id.as_str())
+}
+
+/// The name of an attachment's container, or of its sandbox.
+pub fn name_or_sandbox(attachment: &Attachment) -> &str {
+    name(attachment).unwrap_or_else(|| short_name(&attachment.netns))
+}
+
+/// The name or id of an attachment's container, and the interface: `web (eth0)`.
+pub fn describe(attachment: &Attachment) -> String {
+    let path = short_name(&attachment.netns);
+    let name = name(attachment).unwrap_or(if path.contains('/') { &attachment.container_id } else { path });
+    format!("{name} ({})", attachment.ifname)
+}
+
+/// The MAC address of an attachment's interface, if its result has it.
+pub fn mac(attachment: &Attachment) -> Option<&str> {
+    let interfaces = attachment.result.as_ref()?.get("interfaces")?.as_array()?;
+    let in_sandbox = |interface: &&Value| {
+        interface["name"] == attachment.ifname.as_str()
+            && interface["sandbox"].as_str().is_some_and(|path| !path.is_empty())
+    };
+    interfaces.iter().find(in_sandbox)?["mac"].as_str()
+}
+
+/// Finds an attachment of the container with this name or id. An id must have at least 12 characters, because shorter ones are easily
+/// confused with names. Existing containers come before deleted ones.
+///
+/// # Errors
+/// If several containers have the name.
+pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<&'a Attachment>, Error> {
+    let is_wanted = |attachment: &&Attachment| {
+        let id = &attachment.container_id;
+        // ctr and nerdctl write the name of containerd's namespace and a hyphen before the id.
+        let hash = id.split_once('-').map_or(id.as_str(), |(_, hash)| hash);
+        let ids = [Some(id.as_str()), Some(hash), engine_id(attachment)];
+        name(attachment) == Some(argument)
+            || ids
+                .into_iter()
+                .flatten()
+                .any(|id| id == argument || (argument.len() >= SHORT_ID && id.starts_with(argument)))
+    };
+    let (existing, others): (Vec<&Attachment>, Vec<&Attachment>) =
+        attachments.iter().filter(is_wanted).partition(|attachment| attachment.netns_state() == NetnsState::Exists);
+    let candidates = if existing.is_empty() { others } else { existing };
+
+    let ids: BTreeSet<&str> =
+        candidates.iter().map(|attachment| engine_id(attachment).unwrap_or(&attachment.container_id)).collect();
+    if ids.len() > 1 {
+        let ids: Vec<&str> = ids.into_iter().collect();
+        return Err(Error::new(Code::InvalidNetns, format!("several containers have the name {argument}"))
+            .with_details(format!("use one of their ids: {}", ids.join(", "))));
+    }
+    Ok(candidates.into_iter().next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attachment(id: &str, name: &str, netns: &str) -> Attachment {
+        let args = vec![("K8S_POD_NAME".into(), name.into())];
+        Attachment { container_id: id.into(), netns: netns.into(), args, ..Attachment::default() }
+    }
+
+    #[test]
+    fn containers_are_found_by_name_and_id() {
+        let podman = attachment("0123456789abcdef", "web", "/proc/self/ns/net");
+        let nerdctl = attachment("default-fedcba9876543210", "db", "/gone");
+        let ctr = attachment("default-my-shop", "", "/gone");
+        let attachments = [podman.clone(), nerdctl.clone(), attachment("77", "web", "/gone"), ctr.clone()];
+        let found = |argument: &str| find(&attachments, argument).unwrap().cloned();
+        assert_eq!(found("web"), Some(podman.clone()), "the other one is deleted");
+        assert_eq!(found("0123456789ab"), Some(podman));
+        assert_eq!(found("fedcba987654"), Some(nerdctl.clone()));
+        assert_eq!(found("db"), Some(nerdctl));
+        assert_eq!(found("my-shop"), Some(ctr));
+        assert_eq!((found("0123"), found("shop")), (None, None));
+        let both = [attachment("1", "web", "/gone"), attachment("2", "web", "/gone")];
+        assert_eq!(
+            find(&both, "web").unwrap_err().to_string(),
+            "several containers have the name web; use one of their ids: 1, 2"
+        );
+    }
+}

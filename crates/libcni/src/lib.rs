@@ -1,0 +1,13 @@
+//! What a container runtime does, like Go's libcni: reads network configurations, calls their plugins, and saves the
+//! results.
+//!
+//! This crate knows no command line, and not how podman and Docker store their networks.
+
+pub mod cache;
+pub mod configuration;
+pub mod container;
+pub mod id;
+pub mod metadata;
+pub mod plugin_chain;
+pub mod runtime;
+pub mod sandbox;

@@ -1,0 +1,75 @@
+//! What a network's file contains besides the plugins: its id, labels and options, as podman 4, nerdctl and `cnm` write them.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::id::network_id;
+
+/// Whether the file was written by `cnm network create`: then its value is [`CNM`].
+pub const CREATED_BY: &str = "createdBy";
+/// The value of [`CREATED_BY`].
+pub const CNM: &str = "cnm";
+/// The id of a network of podman 5.
+pub const PODMAN_ID: &str = "podmanID";
+/// The id of a network of Docker.
+pub const DOCKER_ID: &str = "dockerID";
+/// The key in `args` with the options of `--ipam-opt`.
+pub const IPAM_OPTIONS: &str = "ipam_options";
+
+/// What container engines know about a network, and plugins do not need.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Metadata {
+    /// 64 hexadecimal digits.
+    pub id: String,
+    /// The labels of podman and nerdctl.
+    pub labels: BTreeMap<String, String>,
+    /// The options of the driver.
+    pub options: BTreeMap<String, String>,
+    /// The options of the IPAM driver.
+    pub ipam_options: BTreeMap<String, String>,
+    /// The program that has created the network.
+    pub origin: Origin,
+}
+
+/// The program that has created a network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// `cnm network create`.
+    Cnm,
+    /// podman 5, with a driver of cnm.
+    Podman,
+    /// Docker, with the driver of cnm.
+    Docker,
+    /// Any other program, or a person.
+    Other,
+}
+
+impl Metadata {
+    /// Reads the metadata in the configuration of the network `name`.
+    pub(crate) fn parse(name: &str, bytes: &[u8]) -> Self {
+        let conf: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let id = ["nerdctlID", PODMAN_ID, DOCKER_ID].into_iter().find_map(|key| conf[key].as_str());
+        let mut labels = strings(&conf["args"]["podman_labels"]);
+        labels.extend(strings(&conf["nerdctlLabels"]));
+        let origin = match (&conf[PODMAN_ID], &conf[DOCKER_ID]) {
+            (Value::String(_), _) => Origin::Podman,
+            (_, Value::String(_)) => Origin::Docker,
+            _ if conf[CREATED_BY] == CNM => Origin::Cnm,
+            _ => Origin::Other,
+        };
+        Self {
+            id: id.map_or_else(|| network_id(name), str::to_owned),
+            labels,
+            options: strings(&conf["args"]["podman_options"]),
+            ipam_options: strings(&conf["args"][IPAM_OPTIONS]),
+            origin,
+        }
+    }
+}
+
+/// The members of an object whose values are strings.
+fn strings(object: &Value) -> BTreeMap<String, String> {
+    let members = object.as_object().into_iter().flatten();
+    members.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}

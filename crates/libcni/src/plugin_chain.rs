@@ -1,0 +1,278 @@
+//! Calls the plugins of a network for one attachment: ADD and CHECK in the order of the configuration, DEL in reverse order.
+
+use std::path::Path;
+
+use cni::json::{Json, Node};
+use cni::{AddResult, Code, Command, Error, REPAIR, Version};
+use linux::named_netns;
+use serde_json::{Value, json};
+
+use crate::cache::{Attachment, Object};
+use crate::configuration::{NetworkConfig, Plugin, read_directory};
+use crate::runtime::{ContainerVariables, Runtime};
+use crate::sandbox::short_name;
+
+/// The plugins of a network, and the attachment for which they are called.
+pub struct PluginChain<'a> {
+    runtime: &'a Runtime,
+    network: &'a NetworkConfig,
+    version: Version,
+    attachment: &'a Attachment,
+    variables: ContainerVariables,
+}
+
+impl<'a> PluginChain<'a> {
+    /// Prepares the calls of the plugins of `network` for `attachment`.
+    ///
+    /// # Errors
+    /// Code 1 if the CNI version of the network is unknown.
+    pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
+        // Plugins fail if the path is not a network namespace. If it is missing or empty, DEL works.
+        let netns = Path::new(&attachment.netns);
+        let is_other_file = netns.exists() && !named_netns::is_namespace(netns);
+        let args: Vec<String> = attachment.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let variables = ContainerVariables {
+            container_id: attachment.container_id.clone(),
+            netns: if is_other_file { String::new() } else { attachment.netns.clone() },
+            ifname: attachment.ifname.clone(),
+            args: args.join(";"),
+        };
+        Ok(Self { runtime, network, version: network.known_version()?, attachment, variables })
+    }
+
+    fn call(&self, command: &str, plugin: &Plugin, prev_result: Option<&Object>) -> Result<Vec<u8>, Error> {
+        let mut request = plugin.request(self.network);
+        if let Some(result) = prev_result {
+            request["prevResult"] = json!(result);
+        }
+        let mut runtime_config = self.attachment.capabilities.clone();
+        runtime_config.retain(|name, _| plugin.capabilities.contains(name));
+        if !runtime_config.is_empty() {
+            request["runtimeConfig"] = Value::Object(runtime_config);
+        }
+        self.runtime.call(command, plugin, &request, &self.variables)
+    }
+
+    /// Calls ADD of all plugins and returns the last result. If one fails, calls DEL of those that were called.
+    ///
+    /// `has_interface` is whether the sandbox had an interface of this name before.
+    ///
+    /// # Errors
+    /// The error of the plugin that failed, and errors of DEL.
+    fn add(&self, has_interface: bool) -> Result<Object, Error> {
+        let mut result = None;
+        for (index, plugin) in self.network.plugins.iter().enumerate() {
+            let added = self.call(Command::Add.as_str(), plugin, result.as_ref());
+            match added.and_then(|stdout| self.parse_answer(plugin, &stdout)) {
+                Ok(next) => result = Some(next),
+                // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not necessary here: a
+                // plugin whose ADD fails has to clean up itself.
+                Err(error) if index == 0 && has_interface => return Err(error),
+                Err(error) => {
+                    return Err(with_del_errors(error, &self.del(&self.network.plugins[..=index], result.as_ref())));
+                }
+            }
+        }
+        Ok(result.unwrap_or_default())
+    }
+
+    /// Calls DEL of `plugins`, also after a failure. Returns all errors.
+    fn del(&self, plugins: &[Plugin], prev_result: Option<&Object>) -> Vec<Error> {
+        // DEL gets a result since CNI 0.4.0.
+        let prev_result = prev_result.filter(|_| self.version >= Version::V0_4_0);
+        plugins.iter().rev().filter_map(|plugin| self.call(Command::Del.as_str(), plugin, prev_result).err()).collect()
+    }
+
+    /// Calls CHECK of all plugins. Returns `false` without a call if the network has `disableCheck`.
+    ///
+    /// # Errors
+    /// The first error of a plugin. Code 1 if the CNI version of the network does not have CHECK.
+    pub fn check(&self) -> Result<bool, Error> {
+        if !self.allows_check()? {
+            return Ok(false);
+        }
+        let result = self.saved_result();
+        for plugin in &self.network.plugins {
+            self.call(Command::Check.as_str(), plugin, result.as_ref())?;
+        }
+        Ok(true)
+    }
+
+    /// Whether CHECK may be called: the network does not have `disableCheck`.
+    ///
+    /// # Errors
+    /// Code 1 if the CNI version of the network does not have CHECK.
+    fn allows_check(&self) -> Result<bool, Error> {
+        let (name, version) = (&self.network.name, self.version);
+        if version < Version::V0_4_0 {
+            let msg = format!("network {name} cannot be checked: CHECK needs cniVersion 0.4.0, it has {version}");
+            return Err(Error::new(Code::IncompatibleVersion, msg)
+                .with_details("change cniVersion in its configuration, and connect the sandbox again"));
+        }
+        Ok(!self.network.disable_check)
+    }
+
+    /// Calls CHECK of all plugins, and returns the first difference that each of them finds. `None` if the network has
+    /// `disableCheck`.
+    ///
+    /// # Errors
+    /// Code 1 if the CNI version of the network does not have CHECK.
+    pub fn differences(&self) -> Result<Option<Vec<Error>>, Error> {
+        if !self.allows_check()? {
+            return Ok(None);
+        }
+        let result = self.saved_result();
+        let check = |plugin| self.call(Command::Check.as_str(), plugin, result.as_ref()).err();
+        Ok(Some(self.network.plugins.iter().filter_map(check).collect()))
+    }
+
+    /// Calls REPAIR of all plugins, and returns the differences that their CHECK has found before. REPAIR changes only what differs,
+    /// and upgrades what an older version has created, which CHECK accepts. `None` if the network has `disableCheck`.
+    ///
+    /// # Errors
+    /// The first difference that cannot be repaired, and why. Code 1 if the CNI version of the network does not have CHECK.
+    pub fn repair(&self) -> Result<Option<Vec<Error>>, Error> {
+        if !self.allows_check()? {
+            return Ok(None);
+        }
+
+        let result = self.saved_result();
+        let mut differences = Vec::new();
+        for plugin in &self.network.plugins {
+            let check = || self.call(Command::Check.as_str(), plugin, result.as_ref());
+            let difference = check().err();
+            let repaired = self.call(REPAIR, plugin, result.as_ref());
+            match (difference, repaired) {
+                (Some(difference), Ok(_)) => {
+                    check()?;
+                    differences.push(difference);
+                }
+                (None, Ok(_)) => {}
+                (difference, Err(error)) => {
+                    // The error of plugins that do not know the command.
+                    let is_unknown = error.msg.contains(&format!("unknown CNI_COMMAND: {REPAIR}"));
+                    let details = format!("the plugin {} cannot repair", plugin.kind);
+                    match difference {
+                        Some(difference) if is_unknown => return Err(difference.with_details(details)),
+                        None if is_unknown => {}
+                        _ => return Err(error),
+                    }
+                }
+            }
+        }
+        Ok(Some(differences))
+    }
+
+    /// The saved result, converted to the version of the configuration. `None` if that is not possible.
+    fn saved_result(&self) -> Option<Object> {
+        let result = self.attachment.result.as_ref()?;
+        if result.get("cniVersion").and_then(Value::as_str) == Some(self.version.as_str()) {
+            return Some(result.clone());
+        }
+        let converted = parse_result(result, self.version).ok()?.print(self.version).ok()?;
+        serde_json::from_str(&converted).ok()
+    }
+
+    /// Parses the answer to ADD. Adds `cniVersion` if it is missing.
+    fn parse_answer(&self, plugin: &Plugin, stdout: &[u8]) -> Result<Object, Error> {
+        let parse = || {
+            let answer: Option<Object> = serde_json::from_slice(stdout)
+                .map_err(|error| Error::new(Code::Decoding, format!("not a JSON object: {error}")))?;
+            let mut result = answer.unwrap_or_default();
+            result.entry("cniVersion").or_insert_with(|| json!(self.version.as_str()));
+            parse_result(&result, self.version)?;
+            Ok(result)
+        };
+        parse().map_err(|error: Error| error.context(format!("{} (ADD): unusable result", plugin.kind)))
+    }
+}
+
+/// Calls ADD and saves the result in the attachment's file. `has_interface` is whether the sandbox already has an
+/// interface of this name.
+///
+/// # Errors
+/// Any failure. Then everything that was done is undone.
+pub fn attach(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    attachment: &Attachment,
+    has_interface: bool,
+) -> Result<Object, Error> {
+    let chain = PluginChain::new(runtime, network, attachment)?;
+    // If the process is killed during ADD, DEL finds the attachment by this file. It must not find an interface that
+    // belongs to something else.
+    if !has_interface {
+        runtime.cache.write(attachment)?;
+    }
+
+    let added = chain.add(has_interface).and_then(|result| {
+        match runtime.cache.write(&Attachment { result: Some(result.clone()), ..attachment.clone() }) {
+            Ok(()) => Ok(result),
+            Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
+        }
+    });
+
+    if added.is_err() && !has_interface {
+        // Ignore a second error: the first one is more useful.
+        let _ = runtime.cache.remove(attachment);
+    }
+    added
+}
+
+/// Calls DEL for a saved attachment and deletes its file. Uses the configuration with which it was attached.
+///
+/// # Errors
+/// All errors of the plugins. Then the file is kept, so that DEL can be repeated.
+pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
+    let network = network_of(runtime, attachment)?;
+    let chain = PluginChain::new(runtime, &network, attachment)?;
+    let errors = chain.del(&network.plugins, chain.saved_result().as_ref());
+    if errors.is_empty() {
+        return runtime.cache.remove(attachment);
+    }
+    let Attachment { ifname, netns, network, .. } = attachment;
+    let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));
+    Err(join_errors(&errors).context(context))
+}
+
+/// The configuration with which the sandbox was attached. If it was not saved, the current one.
+///
+/// # Errors
+/// If there is neither.
+pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkConfig, Error> {
+    let Attachment { network: name, config, .. } = attachment;
+    let saved = NetworkConfig::from_saved(config, &runtime.config_dir).ok().filter(|network| network.name == *name);
+    if let Some(network) = saved {
+        return Ok(network);
+    }
+    let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
+    current.ok_or_else(|| Error::config(format!("there is no network {name} in {}", runtime.config_dir.display())))
+}
+
+/// Parses a result of ADD. `default` is its version if it has no `cniVersion`.
+///
+/// # Errors
+/// If it is not valid.
+pub fn parse_result(result: &Object, default: Version) -> Result<AddResult, Error> {
+    AddResult::parse(&Node::root(&Json::parse(json!(result).to_string().as_bytes())?), default)
+}
+
+/// One error with the code of the first one and the messages of all.
+pub fn join_errors(errors: &[Error]) -> Error {
+    if let [error] = errors {
+        return error.clone();
+    }
+    let code = errors.first().map_or(Code::Internal, |error| error.code);
+    Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+}
+
+/// Adds the errors of DEL to the details of the error of ADD.
+fn with_del_errors(error: Error, del_errors: &[Error]) -> Error {
+    if del_errors.is_empty() {
+        return error;
+    }
+    let failures: Vec<String> = del_errors.iter().map(ToString::to_string).collect();
+    let separator = if error.details.is_empty() { "" } else { "; " };
+    let details = format!("{}{separator}undoing it failed, too: {}", error.details, failures.join("; "));
+    error.with_details(details)
+}

@@ -1,0 +1,205 @@
+//! The directories that `cnm` uses like a container runtime (configurations, plugins, results), and the execution of plugins.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cni::{Code, Error};
+use model::LockMode;
+use plugin::delegate;
+use serde_json::Value;
+use system::lock::{self, lock_file};
+use system::process::{Call, Limits, is_root, run};
+
+use crate::cache::{Attachment, Cache};
+use crate::configuration::Plugin;
+
+/// The default of `NETCONFPATH`.
+const CONFIG_DIR: &str = "/etc/cni/net.d";
+/// The default of `CNI_PATH`: where containerd, podman, nerdctl and the packages of Debian have plugins.
+const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
+/// Timeout for a plugin that lists its keys. Some plugins do not know `--keys` and wait for something else.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The directories of configurations, plugins and results.
+#[derive(Debug, Clone)]
+pub struct Runtime {
+    /// `NETCONFPATH`.
+    pub config_dir: PathBuf,
+    /// `CNI_PATH`: directories, separated by `:`.
+    pub path: String,
+    /// The saved results.
+    pub cache: Cache,
+}
+
+/// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerVariables {
+    /// `CNI_CONTAINERID`.
+    pub container_id: String,
+    /// `CNI_NETNS`.
+    pub netns: String,
+    /// `CNI_IFNAME`.
+    pub ifname: String,
+    /// `CNI_ARGS`.
+    pub args: String,
+}
+
+impl Runtime {
+    /// Reads `NETCONFPATH` and `CNI_PATH`.
+    pub fn from_environment() -> Self {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Self {
+            config_dir: variable("NETCONFPATH").unwrap_or_else(|| CONFIG_DIR.to_owned()).into(),
+            path: variable("CNI_PATH").unwrap_or_else(default_path),
+            cache: Cache::new(state_directory()),
+        }
+    }
+
+    /// Finds the executable of a plugin.
+    ///
+    /// # Errors
+    /// If no directory of `CNI_PATH` has it.
+    pub fn find(&self, plugin: &Plugin) -> Result<PathBuf, Error> {
+        delegate::find(&self.path, &plugin.kind).map_err(|error| match own_plugins() {
+            Ok(program) if program.exists() => {
+                error.with_details("run `cnm install`, which installs the plugins of cnm")
+            }
+            _ => error,
+        })
+    }
+
+    /// Whether a plugin of this type is installed.
+    pub fn has_plugin(&self, kind: &str) -> bool {
+        delegate::find(&self.path, kind).is_ok()
+    }
+
+    /// Executes a plugin and returns its stdout. `command` is that of a [`cni::Command`], or [`cni::REPAIR`], which is no command of
+    /// the CNI specification.
+    ///
+    /// # Errors
+    /// The error of the plugin, with the names of the plugin and the command.
+    pub fn call(
+        &self,
+        command: &str,
+        plugin: &Plugin,
+        request: &Value,
+        container: &ContainerVariables,
+    ) -> Result<Vec<u8>, Error> {
+        let variables = [
+            ("CNI_COMMAND", command),
+            ("CNI_CONTAINERID", &container.container_id),
+            ("CNI_NETNS", &container.netns),
+            ("CNI_IFNAME", &container.ifname),
+            ("CNI_ARGS", &container.args),
+            ("CNI_PATH", &self.path),
+        ];
+        self.find(plugin)
+            .and_then(|program| delegate::execute(&program, &variables, request.to_string().as_bytes()))
+            .map_err(|error| error.context(format!("{} ({command})", plugin.kind)))
+    }
+
+    /// The configuration keys that a plugin supports, or `None` if it does not list them. The reference plugins do not.
+    pub fn keys_of(&self, kind: &str) -> Option<Vec<String>> {
+        let program = delegate::find(&self.path, kind).ok()?;
+        let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
+        // With CNI variables, a plugin that does not know `--keys` would execute a command.
+        let variables = ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"]
+            .map(|name| (name, ""));
+        let call = Call { arguments: &["--keys"], variables: &variables, limits, ..Call::new(&program) };
+        let output = run(&call).ok().filter(|output| output.status.success())?;
+        let keys: Vec<String> = String::from_utf8(output.stdout).ok()?.lines().map(str::to_owned).collect();
+        let is_key = |key: &String| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
+        (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
+    }
+
+    /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the directory of the
+    /// networks if it does not exist.
+    ///
+    /// # Errors
+    /// If the directory cannot be created, or another command has the lock for too long.
+    pub fn lock_configurations(&self) -> Result<File, Error> {
+        let directory = &self.config_dir;
+        let failed = |what: &str, error: &io::Error| {
+            Error::new(Code::Io, format!("cannot {what} {}: {error}", directory.display()))
+        };
+        fs::create_dir_all(directory).map_err(|error| failed("create", &error))?;
+        let file = File::open(directory).map_err(|error| failed("open", &error))?;
+        lock_file(&file).map_err(|error| failed("lock", &error))?;
+        Ok(file)
+    }
+
+    /// All attachments. Prints a warning for each file that is not valid.
+    ///
+    /// # Errors
+    /// If the files cannot be read.
+    pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
+        let content = self.cache.read()?;
+        warn_of_invalid_files(&content.invalid_files);
+        Ok(content.attachments)
+    }
+
+    /// All attachments, or `None` if only root can read them. Then it prints a warning.
+    ///
+    /// # Errors
+    /// If root cannot read the files.
+    pub fn readable_attachments(&self) -> Result<Option<Vec<Attachment>>, Error> {
+        match self.attachments() {
+            Err(error) if error.code == Code::Io && !is_root() => {
+                eprintln!("warning: endpoints are not shown: {error}");
+                Ok(None)
+            }
+            attachments => attachments.map(Some),
+        }
+    }
+}
+
+/// Locks a network until the returned file is closed: shared to connect a container, exclusively to remove the network or what is
+/// left in it. A command that also locks a sandbox must lock the network first.
+///
+/// # Errors
+/// Code 11 if another command has the lock for too long.
+pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
+    lock::lock_network(name, mode).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
+}
+
+/// The executable with all plugins, which `cargo install` puts beside `cnm`.
+///
+/// # Errors
+/// If the kernel does not report where `cnm` is.
+pub fn own_plugins() -> io::Result<PathBuf> {
+    std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
+}
+
+/// Whether this process is in the namespaces of rootless podman.
+pub fn is_rootless_podman() -> bool {
+    std::env::var("_CONTAINERS_ROOTLESS_UID").is_ok_and(|user| !matches!(user.as_str(), "" | "0"))
+}
+
+/// Where libcni and the plugins save their files. Rootless podman mounts a directory of the user over `/run`, and
+/// deletes it with its network namespace.
+pub fn state_directory() -> &'static Path {
+    Path::new(if is_rootless_podman() { "/run/cni" } else { "/var/lib/cni" })
+}
+
+/// The usual directories of plugins. The directory of `cnm` comes first if it has plugins.
+fn default_path() -> String {
+    let program = std::env::current_exe().ok();
+    // `host` and `bridge` are also names of other programs in /usr/bin, but `host-local` is not.
+    let own = program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
+    own.and_then(Path::to_str).map_or_else(|| PLUGINS.to_owned(), |own| format!("{own}:{PLUGINS}"))
+}
+
+/// Prints a warning for each file, also if it is read several times.
+pub fn warn_of_invalid_files(files: &[(PathBuf, String)]) {
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    for (file, reason) in files {
+        if warned.insert(file.clone()) {
+            eprintln!("warning: {} is ignored: {reason}", file.display());
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What a new network must not have in common with others, and what its user has not chosen.
+
+use std::net::IpAddr;
+
+use cni::json::Node;
+use cni::{Command, Error, Version};
+use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::{ContainerVariables, Runtime};
+use model::Family;
+use serde_json::{Value, json};
+
+use crate::error::{Cause, NetworkError};
+use crate::mtu;
+use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, LIMITS, name_option};
+use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
+use crate::pool::{derived_overlay_subnet, derived_ula};
+use crate::settings::Settings;
+use crate::status::{check_plugins, is_invalid_configuration};
+use crate::subnets::{self, UsedSubnet, find_overlap};
+
+/// The error if a network has the name of an existing one.
+pub fn name_in_use(network: &NetworkConfig) -> Error {
+    let NetworkConfig { name, file, .. } = network;
+    let details = if network.is_built_in() {
+        "it exists on every host; choose another name".to_owned()
+    } else {
+        format!("choose another name, or remove it with `cnm network rm {name}`; its file is {}", file.display())
+    };
+    Error::config(format!("network {name} exists already")).with_details(details)
+}
+
+/// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists without them.
+pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
+    fn bridge(network: &NetworkConfig) -> Option<&str> {
+        Node::root(&network.plugins[0].conf).text("bridge").ok().flatten()
+    }
+    let Some(name) = bridge(new) else { return Ok(()) };
+    let conf = Node::root(&new.plugins[0].conf);
+    if matches!(conf.get("vlan"), Ok(Some(_))) || conf.flag("unmanaged")? {
+        return Ok(());
+    }
+    match networks.iter().find(|other| bridge(other) == Some(name)) {
+        None => Ok(()),
+        Some(other) => Err(Error::config(format!("network {} has the bridge {name} already", other.name))
+            .with_details("choose another name for the bridge, or leave it out")),
+    }
+}
+
+/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger than the burst.
+pub fn check_bursts(conflist: &Value) -> Result<(), NetworkError> {
+    /// The header of an Ethernet frame with a VLAN tag, bytes.
+    const HEADER: u64 = 18;
+    let mtu = conflist["plugins"][0]["mtu"].as_u64().filter(|mtu| *mtu != 0).unwrap_or(mtu::DEFAULT.into());
+    let mut plugins = conflist["plugins"].as_array().into_iter().flatten();
+    let Some(limits) = plugins.find(|plugin| plugin["type"] == BANDWIDTH) else { return Ok(()) };
+    for (rate, key) in LIMITS {
+        let Some((rate, burst)) = limits[rate].as_u64().zip(limits[key].as_u64()) else { continue };
+        // The kernel gets the burst as a time. Rounding takes less than two microseconds of it.
+        let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
+        if rate != 0 && burst < needed {
+            let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
+                .with_details(format!("use at least {needed}, or leave it out"));
+            return Err(NetworkError::of_options(&[key], error));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the plugins of a new network are installed and accept its configuration. What is missing on the host is
+/// no error: the first container reports it if it is still missing then.
+pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
+    network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
+    match check_plugins(runtime, network) {
+        Err(error) if is_invalid_configuration(&error) => Err(name_option(error, &network.metadata.options, None)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether containers can find each other by name: the plugin `dnsname` is installed and has all that it needs.
+pub fn has_dns(runtime: &Runtime) -> bool {
+    let list = json!({"cniVersion": Version::V1_1_0.as_str(), "name": "dns", "plugins": [dns_plugin()]});
+    let status = NetworkConfig::from_saved(list.to_string().as_bytes(), &runtime.config_dir).and_then(|network| {
+        let plugin = &network.plugins[0];
+        runtime.call(Command::Status.as_str(), plugin, &plugin.request(&network), &ContainerVariables::default())
+    });
+    if let Err(error) = &status {
+        eprintln!("note: containers will not find each other by name: {error}");
+    }
+    status.is_ok()
+}
+
+/// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
+///
+/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker, subnets of a
+/// family that is switched off are not used.
+///
+/// # Errors
+/// If a subnet is used, or there is no free one.
+pub fn complete_subnets(
+    runtime: &Runtime,
+    name: &str,
+    driver: Driver,
+    mut subnets: Vec<NewSubnet>,
+    families: [Option<bool>; 2],
+    networks: &[NetworkConfig],
+) -> Result<Vec<NewSubnet>, NetworkError> {
+    for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| is_switched_off(families, new.subnet.addr())) {
+        let version = if subnet.addr().is_ipv6() { 6 } else { 4 };
+        eprintln!("note: the subnet {subnet} is not used, because IPv{version} is switched off");
+    }
+
+    let mut used = subnets::of_networks(networks, &runtime.config_dir);
+    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the host's LAN.
+    if driver.has_ports() {
+        used.extend(subnets::of_host()?);
+    }
+    for NewSubnet { subnet, .. } in &subnets {
+        check_free(subnet, &used)?;
+        used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
+    }
+
+    let has = Family::BOTH.map(|family| subnets.iter().any(|new| Family::of(new.subnet.addr()) == family));
+    let wants_v4 = families[0].unwrap_or(families[1] == Some(true) || !has[1]);
+    let wants_v6 = families[1].unwrap_or(has[1]);
+    if !wants_v4 && !wants_v6 {
+        let error = Error::config("the network would have neither IPv4 nor IPv6 addresses")
+            .with_details("leave out --ipv4=false and com.docker.network.enable_ipv4=false, or add --ipv6");
+        return Err(NetworkError::of_options(&[ENABLE_IPV4, ENABLE_IPV6], error));
+    }
+
+    if wants_v4 && !has[0] {
+        let subnet = free_ipv4_subnet(name, driver, &used)?;
+        subnets.insert(0, subnet.into());
+    }
+    if wants_v6 && !has[1] {
+        let subnet = Settings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
+        check_free(&subnet, &used)?;
+        subnets.push(subnet.into());
+    }
+    Ok(subnets)
+}
+
+/// Whether the user does not want the family of an address. `families` are those of [`complete_subnets`].
+pub(crate) fn is_switched_off(families: [Option<bool>; 2], address: IpAddr) -> bool {
+    families[Family::of(address) as usize] == Some(false)
+}
+
+fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
+    if driver == Driver::Overlay {
+        let subnet = derived_overlay_subnet(name);
+        check_free(&subnet, used).map_err(|error| {
+            error.error.with_details("choose a --subnet that is free on all hosts, and use it on each of them")
+        })?;
+        return Ok(subnet);
+    }
+    let pools = Settings::read()?.pools();
+    let subnet = pools.next_free(Family::V4, used);
+    if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
+        eprintln!("note: containers get addresses of {subnet}; use --subnet for those of the parent's network");
+    }
+    subnet.ok_or_else(|| {
+        Error::config(format!("there is no free subnet in the address pools ({})", pools.names())).with_details(
+            "choose one with --subnet, or add a pool to /etc/cni/cnm.toml (see cnm network create --help)",
+        )
+    })
+}
+
+fn check_free(subnet: &IpNet, used: &[UsedSubnet]) -> Result<(), NetworkError> {
+    let Some(other) = find_overlap(used, subnet) else { return Ok(()) };
+    let error = Error::config(format!("subnet {subnet} overlaps {}", other.user))
+        .with_details("choose another --subnet, or leave it out to get a free one");
+    Err(NetworkError { error, cause: Cause::SubnetInUse })
+}

@@ -1,0 +1,322 @@
+//! Connects, disconnects and checks the container that a user names.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use cni::json::Node;
+use cni::{Code, Error};
+use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::container::{self, POD_NAME};
+use libcni::plugin_chain::{PluginChain, detach, network_of};
+use libcni::runtime::Runtime;
+use libcni::sandbox::lock;
+use model::{LockMode, Mac};
+use serde_json::json;
+
+use crate::attach::Connector;
+use crate::endpoint_options::DriverOptions;
+use crate::gateway_order::GatewayOrder;
+use crate::host_addresses::check_host_addresses;
+use crate::host_ports::check_host_ports;
+use crate::new_network::INTERFACE_PREFIX;
+use crate::properties::driver;
+use crate::refused_packets::check_forwarding;
+use crate::target::{DEFAULT_IFNAME, Selector, Target};
+use crate::{store, unknown_keys};
+
+/// The options of `docker network connect`.
+#[derive(Debug, Clone, Default)]
+pub struct ConnectOptions {
+    /// Requested addresses, at most one of each family.
+    pub ips: Vec<IpAddr>,
+    /// The MAC address of the interface.
+    pub mac: Option<Mac>,
+    /// More names of the container.
+    pub aliases: Vec<String>,
+    /// The network with the highest one is the container's gateway.
+    pub gw_priority: Option<i32>,
+    /// `--driver-opt`.
+    pub driver_options: Vec<(String, String)>,
+}
+
+/// Connects a container. Returns the network, and the attachment with its result.
+///
+/// # Errors
+/// Any failure. Then everything that was done is undone.
+pub fn connect(
+    runtime: &Runtime,
+    mut selector: Selector,
+    mut options: ConnectOptions,
+) -> Result<(NetworkConfig, Attachment), Error> {
+    let driver_options = DriverOptions::parse(&options.driver_options)?;
+    selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
+    options.mac = options.mac.or(driver_options.mac);
+    let target = Target::new(runtime, &selector)?;
+
+    // Read the network under its lock: another command may be removing it.
+    let mut connector = Connector::lock(runtime, &target.network, LockMode::Shared, &target.sandbox.path)?;
+    let network = store::needed_network(runtime, &target.network)?;
+    let network = driver_options.apply(runtime, network, options.gw_priority)?;
+    network.known_version()?;
+    // Find all plugins first, so that ADD does not fail in the middle because one is missing.
+    network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
+    unknown_keys::warn(runtime, &network);
+    target.check_container()?;
+
+    let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_PREFIX, String::as_str);
+    let ifname = choose_ifname(&target, &connector.attachments, prefix)?;
+    if let Some(earlier) = target.find_by_interface(&connector.attachments, &ifname).cloned() {
+        remove_earlier_attachment(&mut connector, &target, &earlier, prefix)?;
+    }
+
+    check_none(runtime, &target, &network, &connector.attachments)?;
+    let mut attachment = Attachment { config: network.bytes.clone(), ..target.attachment(&ifname) };
+    add_settings(&network, &options, target.container_name.as_deref(), &mut attachment)?;
+    check_addresses(&network, &options.ips, &connector.attachments)?;
+    if let Some(mappings) = attachment.capabilities.get("portMappings") {
+        check_host_ports(mappings, default_host_ip(&network))?;
+    }
+
+    attachment.result = Some(connector.connect(&network, &attachment, Ok)?);
+    Ok((network, attachment))
+}
+
+/// The first part of the names of interfaces, if the network has no other.
+const DEFAULT_PREFIX: &str = "eth";
+
+/// Chooses the name of the interface: that of `--ifname`, that by which the sandbox is already connected to the network, or the first
+/// of eth0, eth1, … that does not exist. The network can have another `prefix` than `eth`.
+fn choose_ifname(target: &Target<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
+    let saved = target.find_attachments(attachments);
+    match target.selector.ifname.as_ref().or(saved.first().map(|saved| &saved.ifname)) {
+        Some(ifname) => Ok(ifname.clone()),
+        None => target.sandbox.free_ifname(prefix),
+    }
+}
+
+/// The address at which the network publishes ports for which the user names none.
+fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
+    let portmap = network.plugins.iter().find(|plugin| plugin.kind == "portmap")?;
+    Node::root(&portmap.conf).ip("defaultHostIP").ok().flatten()
+}
+
+/// Checks that a container of the network `none` gets no other network, like Docker.
+fn check_none(
+    runtime: &Runtime,
+    target: &Target<'_>,
+    network: &NetworkConfig,
+    attachments: &[Attachment],
+) -> Result<(), Error> {
+    let is_none = |network: &NetworkConfig| driver(network) == "null";
+    let mut others =
+        attachments.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
+    let conflict =
+        others.find(|other| is_none(network) || network_of(runtime, other).is_ok_and(|other| is_none(&other)));
+    let Some(Attachment { network: other, .. }) = conflict else { return Ok(()) };
+    let sandbox = &target.selector.sandbox;
+    let msg = format!("{sandbox} is connected to network {other}, which cannot be combined with {}", network.name);
+    Err(Error::new(Code::InvalidEnvironment, msg)
+        .with_details(format!("disconnect it first with `cnm disconnect {other} {sandbox}`")))
+}
+
+/// Checks that the addresses on the command line are in a subnet of the network, and no container on this host has them.
+fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attachment]) -> Result<(), Error> {
+    let (name, subnets) = (&network.name, network.ip_subnets());
+    for ip in ips {
+        // Another IPAM plugin than host-local may have its subnets elsewhere.
+        if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.contains(ip)) {
+            let msg = format!("{ip} is not in a subnet of network {name} ({})", network.subnets().join(", "));
+            return Err(Error::config(msg));
+        }
+        let mut holders = attached_to(attachments, name).filter(|other| other.ips().any(|address| address == *ip));
+        if let Some(holder) = holders.find(|holder| holder.netns_state() != NetnsState::Deleted) {
+            return Err(Error::config(format!("{} has the address {ip} already", container::describe(holder))));
+        }
+    }
+    Ok(())
+}
+
+/// Adds the addresses and names of the command line to the settings for the plugins. `name` is the name of the container.
+fn add_settings(
+    network: &NetworkConfig,
+    options: &ConnectOptions,
+    name: Option<&str>,
+    attachment: &mut Attachment,
+) -> Result<(), Error> {
+    let accepts = |capability: &str| {
+        network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|accepted| accepted == capability))
+    };
+    let Attachment { args, capabilities, .. } = attachment;
+    for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
+        let advice = if capability == "portMappings" {
+            "to publish ports, use a network with the plugin portmap, as `cnm network create NAME` creates it"
+                .to_owned()
+        } else {
+            format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
+        };
+        eprintln!(
+            "warning: --cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
+            network.name
+        );
+    }
+
+    let mut add_argument = |key: &str, value: &str| {
+        // Without IgnoreUnknown, plugins that do not know the key fail.
+        for (key, value) in [(key, value), ("IgnoreUnknown", "1")] {
+            if args.iter().all(|(known, _)| known != key) {
+                args.push((key.to_owned(), value.to_owned()));
+            }
+        }
+    };
+
+    let ips: Vec<String> = options.ips.iter().map(ToString::to_string).collect();
+    match &ips[..] {
+        [] => {}
+        _ if accepts("ips") => {
+            capabilities.insert("ips".into(), json!(ips));
+        }
+        [ip] => add_argument("IP", ip),
+        _ => {
+            let msg = format!("network {} accepts only one IP address for a container", network.name);
+            return Err(Error::config(msg).with_details("add \"capabilities\": {\"ips\": true} to its first plugin"));
+        }
+    }
+    match &options.mac {
+        Some(mac) if accepts("mac") => {
+            capabilities.insert("mac".into(), json!(mac.to_string()));
+        }
+        Some(mac) => add_argument("MAC", &mac.to_string()),
+        None => {}
+    }
+
+    if accepts("aliases") {
+        name.into_iter().for_each(|name| add_argument(POD_NAME, name));
+        if !options.aliases.is_empty() {
+            capabilities.insert("aliases".into(), json!({&network.name: options.aliases}));
+        }
+    } else if !options.aliases.is_empty() {
+        let msg = format!("--alias: containers of network {} do not find each other by name", network.name);
+        return Err(Error::config(msg).with_details("add the plugin dnsname to the network, or create a new network"));
+    }
+    Ok(())
+}
+
+/// Checks that an interface does not belong to the attachment `earlier`, or detaches it if its interface no longer exists, for example
+/// after a reboot.
+///
+/// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed ADD is undone.
+fn remove_earlier_attachment(
+    connector: &mut Connector<'_>,
+    target: &Target<'_>,
+    earlier: &Attachment,
+    prefix: &str,
+) -> Result<(), Error> {
+    let (Attachment { network, ifname, .. }, sandbox) = (earlier, &target.selector.sandbox);
+    if *network == target.network && earlier.result.is_none() {
+        // A command was killed during ADD.
+        return connector.remove_stale(earlier);
+    }
+    if target.sandbox.has_interface(ifname)? {
+        let msg = format!("{ifname} of {sandbox} is already connected to network {network}");
+        let free = target.sandbox.free_ifname(prefix)?;
+        return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
+            "disconnect it with `cnm disconnect {network} {sandbox} --ifname {ifname}`, or use another interface: --ifname {free}"
+        )));
+    }
+    if *network == target.network {
+        connector.remove_stale(earlier)?;
+        eprintln!("note: replaced an earlier connection to {network}, whose interface {ifname} no longer exists");
+    }
+    Ok(())
+}
+
+/// The options of [`disconnect`].
+#[derive(Debug, Clone, Copy)]
+pub struct DisconnectOptions {
+    /// Forget the attachment even if a plugin fails.
+    pub force: bool,
+    /// It is no error if the network or the sandbox does not exist.
+    pub may_be_deleted: bool,
+}
+
+/// Calls DEL, also if the sandbox is not connected. Returns the attachment, and whether it was saved.
+///
+/// # Errors
+/// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that the
+/// command can be repeated.
+pub fn disconnect(
+    runtime: &Runtime,
+    selector: &Selector,
+    options: DisconnectOptions,
+) -> Result<(Attachment, bool), Error> {
+    let target = Target::new(runtime, selector)?;
+    let _lock = lock(&target.sandbox.path)?;
+    let attachments = runtime.attachments()?;
+    let (attachment, is_saved) = match target.find_attachment(&attachments, "disconnect")? {
+        Some(saved) => (saved, true),
+        None => (unsaved_attachment(runtime, &target, &attachments, !options.force && !options.may_be_deleted)?, false),
+    };
+
+    match detach(runtime, &attachment) {
+        Err(error) if options.force => {
+            eprintln!("warning: {error}");
+            runtime.cache.remove(&attachment)?;
+        }
+        detached => detached?,
+    }
+    Ok((attachment, is_saved))
+}
+
+/// The attachment for a DEL that removes anything that is left of a sandbox that is not connected.
+fn unsaved_attachment(
+    runtime: &Runtime,
+    target: &Target<'_>,
+    attachments: &[Attachment],
+    must_exist: bool,
+) -> Result<Attachment, Error> {
+    let config = match store::network(runtime, &target.network) {
+        Ok(network) => network.bytes,
+        Err(error) if must_exist => return Err(error),
+        Err(_) => Vec::new(),
+    };
+    let ifname = target.selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
+    if let Some(other) = target.find_by_interface(attachments, ifname) {
+        // The plugins would delete the interface.
+        return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
+    }
+
+    // A path may be that of a deleted namespace. A name is probably misspelt.
+    let sandbox = &target.selector.sandbox;
+    if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
+        return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
+            .with_details("`cnm prune` removes what is left of deleted ones"));
+    }
+    Ok(Attachment { config, ..target.attachment(ifname) })
+}
+
+/// Calls CHECK. Returns the attachment, and `false` if the network has `disableCheck`.
+///
+/// # Errors
+/// The first difference that a plugin finds. Code 3 if the sandbox is not connected.
+pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool), Error> {
+    let target = Target::new(runtime, selector)?;
+    let attachments = runtime.attachments()?;
+    let Some(attachment) = target.find_attachment(&attachments, "check")? else {
+        let ifname = selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
+        let command = format!("cnm connect {} {} --ifname {ifname}", target.network, selector.sandbox);
+        return Err(target.not_connected(ifname).with_details(format!("connect it with `{command}`")));
+    };
+
+    let network = network_of(runtime, &attachment)?;
+    let is_checked = PluginChain::new(runtime, &network, &attachment)?.check()?;
+    if is_checked
+        && let Some(order) = GatewayOrder::of(&attachment, &attachments)
+        && let Some(difference) = order.find_difference()?
+    {
+        return Err(difference.with_details("`cnm repair` restores the order"));
+    }
+    check_forwarding(&network)?;
+    check_host_addresses(&network)?;
+    Ok((Attachment { netns: target.sandbox.path, ..attachment }, is_checked))
+}

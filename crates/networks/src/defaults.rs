@@ -1,0 +1,106 @@
+//! The options that new networks get from `default-network-opts` in `/etc/cni/cnm.toml`.
+
+use std::collections::BTreeMap;
+
+use cni::Error;
+use model::Family;
+use serde_json::Value;
+
+use crate::error::{Cause, NetworkError};
+use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
+use crate::new_network::{Driver, complete_default_routes};
+use crate::settings::FILE;
+
+type OptionValues = BTreeMap<String, String>;
+
+/// What the user has chosen for a new network, besides the options of the driver.
+#[derive(Debug)]
+pub struct Choices {
+    /// Its driver.
+    pub driver: Driver,
+    /// `--internal`.
+    pub internal: bool,
+    /// `--ipam-driver dhcp`.
+    pub dhcp: bool,
+    /// The configuration of another IPAM plugin than `host-local` and `dhcp`.
+    pub other_ipam: Option<Value>,
+    /// Whether the user has said if the network has IPv4, and IPv6: by a flag or by a subnet.
+    pub families: [bool; 2],
+}
+
+/// Whether a network with these choices and options can have an option.
+type Condition = fn(&Choices, &OptionValues) -> bool;
+
+/// The options that not every network of a driver can have, by their first names. The other networks do not get the default.
+const CONDITIONS: [(&str, Condition); 7] = [
+    ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
+    ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
+    (ENABLE_IPV4, |choices, _| choices.leaves_open(Family::V4)),
+    (ENABLE_IPV6, |choices, _| choices.leaves_open(Family::V6)),
+    ("no_default_route", |choices, _| !choices.dhcp),
+    ("metric", |choices, _| choices.has_default_route()),
+    ("ingress", |choices, options| !choices.internal && choices.key(options, "icc") != false),
+];
+
+impl Choices {
+    /// The value that the options give to a key of the driver's plugin. Invalid options are reported later.
+    fn key(&self, options: &OptionValues, key: &str) -> Value {
+        options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
+    }
+
+    /// Whether packets get an address of the host. `mode` is the key with the gateway mode of their family.
+    fn masquerades(&self, options: &OptionValues, mode: &str) -> bool {
+        !self.internal && !self.dhcp && self.key(options, "ipMasq") != false && self.key(options, mode) != "routed"
+    }
+
+    /// Whether an option can still decide if the network has addresses of a family.
+    fn leaves_open(&self, family: Family) -> bool {
+        !self.dhcp && self.other_ipam.is_none() && !self.families[family as usize]
+    }
+
+    /// Whether the configuration of the IPAM plugin says what the default route is.
+    fn has_default_route(&self) -> bool {
+        self.other_ipam.clone().is_none_or(|mut ipam| !complete_default_routes(self.driver, &mut ipam).is_empty())
+    }
+}
+
+/// The default options that a network has got.
+#[derive(Debug)]
+pub struct Defaults {
+    driver: Driver,
+    options: OptionValues,
+}
+
+impl Defaults {
+    /// Adds `defaults` to the `options` of the user, except those that have a value under one of their names, and those that the network
+    /// cannot have.
+    pub fn add(choices: &Choices, options: &mut OptionValues, mut defaults: OptionValues) -> Self {
+        let names_of = |name: &str| options::names_of(choices.driver, name);
+        defaults.retain(|name, _| match names_of(name) {
+            Some(names) => names.iter().all(|name| !options.contains_key(*name)),
+            // The defaults of the driver `bridge` are those of both modes.
+            None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
+        });
+
+        let combined: OptionValues = defaults.clone().into_iter().chain(options.clone()).collect();
+        defaults.retain(|name, _| {
+            let condition = CONDITIONS.iter().find(|(first, _)| names_of(name).is_some_and(|names| names[0] == *first));
+            condition.is_none_or(|(_, applies)| applies(choices, &combined))
+        });
+        options.extend(defaults.clone());
+        Self { driver: choices.driver, options: defaults }
+    }
+
+    /// Says in an error which of the options that cause it are from the file.
+    pub fn explain(&self, NetworkError { mut error, cause }: NetworkError) -> Error {
+        let Cause::Options(causes) = cause else { return error };
+        for (name, value) in &self.options {
+            let names = options::names_of(self.driver, name).unwrap_or_default();
+            if causes.iter().any(|cause| cause == name || names.contains(&cause.as_str())) {
+                let separator = if error.details.is_empty() { "" } else { "; " };
+                error.details.push_str(&format!("{separator}{name}={value} is from default-network-opts in {FILE}"));
+            }
+        }
+        error
+    }
+}

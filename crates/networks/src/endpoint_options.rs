@@ -1,0 +1,188 @@
+//! The options of `cnm connect` that change the network's configuration for one container: `--driver-opt` and `--gw-priority`.
+
+use cni::Error;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use model::Mac;
+use serde_json::{Map, Value, json};
+
+use crate::misspelling::most_similar;
+use crate::privileges::quote;
+use crate::properties::has_family;
+
+/// Docker's option with the name of the interface.
+pub const IFNAME: &str = "com.docker.network.endpoint.ifname";
+const MAC: &str = "com.docker.network.endpoint.macaddress";
+const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
+
+/// Parses a MAC address that an interface can have.
+pub fn parse_mac(text: &str) -> Result<Mac, String> {
+    match text.parse() {
+        Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
+        Ok(_) => Err("an interface cannot have a multicast address: the first byte must be even, like 02".into()),
+        Err(_) => Err("expected a MAC address like 02:00:00:00:00:07".into()),
+    }
+}
+
+/// The options of `--driver-opt`, with Docker's names.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct DriverOptions {
+    /// The name of the interface.
+    pub ifname: Option<String>,
+    pub mac: Option<Mac>,
+    /// Sysctls and their values. In a name, `IFNAME` stands for the interface.
+    sysctls: Map<String, Value>,
+}
+
+impl DriverOptions {
+    /// Parses the options.
+    ///
+    /// # Errors
+    /// If an option is unknown or has an invalid value.
+    pub(crate) fn parse(options: &[(String, String)]) -> Result<Self, Error> {
+        let mut parsed = Self::default();
+        for (name, value) in options {
+            let invalid = |why: &str| Error::config(format!("--driver-opt {name}={value}: {why}"));
+            match name.as_str() {
+                IFNAME => parsed.ifname = Some(value.clone()),
+                MAC => parsed.mac = Some(parse_mac(value).map_err(|why| invalid(&why))?),
+                SYSCTLS => {
+                    for entry in value.split(',') {
+                        let expected =
+                            "expected sysctls like net.ipv4.conf.IFNAME.log_martians=1, with commas between them";
+                        let (sysctl, value) = entry.split_once('=').ok_or_else(|| invalid(expected))?;
+                        parsed.add_sysctl(sysctl, value);
+                    }
+                }
+                // Without quotes, each sysctl after the first one looks like an option.
+                _ if name.starts_with("net.") && !parsed.sysctls.is_empty() => parsed.add_sysctl(name, value),
+                _ => {
+                    let known = [IFNAME, MAC, SYSCTLS];
+                    let advice = match most_similar(name, &known) {
+                        Some(similar) => format!("did you mean {similar}?"),
+                        None => format!("the options are {}", known.join(", ")),
+                    };
+                    return Err(Error::config(format!("--driver-opt: there is no option {name}")).with_details(advice));
+                }
+            }
+        }
+        Ok(parsed)
+    }
+
+    fn add_sysctl(&mut self, name: &str, value: &str) {
+        // Docker accepts both spellings.
+        self.sysctls.insert(name.replace(".ifname.", ".IFNAME."), json!(value));
+    }
+
+    /// Checks that no sysctl deletes the container's IPv6 addresses of the network.
+    fn check_ipv6(&self, network: &NetworkConfig) -> Result<(), Error> {
+        let disables_ipv6 = |(name, value): &(&String, &Value)| {
+            let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
+            matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
+        };
+        match self.sysctls.iter().find(disables_ipv6).filter(|_| has_family(network, true)) {
+            None => Ok(()),
+            Some((name, _)) => Err(Error::config(format!(
+                "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",
+                network.name
+            ))
+            .with_details("leave it out, or use a network without IPv6")),
+        }
+    }
+
+    /// The network with these options and the priority of its gateway for this container.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub(crate) fn apply(
+        &self,
+        runtime: &Runtime,
+        network: NetworkConfig,
+        gw_priority: Option<i32>,
+    ) -> Result<NetworkConfig, Error> {
+        if self.sysctls.is_empty() && gw_priority.is_none() {
+            return Ok(network);
+        }
+        self.check_ipv6(&network)?;
+
+        let mut conflist: Value =
+            serde_json::from_slice(&network.bytes).map_err(|error| Error::internal(error.to_string()))?;
+        if !self.sysctls.is_empty() {
+            add_sysctls(&mut conflist["plugins"], &self.sysctls);
+            conflist["args"][ENDPOINT_SYSCTLS] = json!(self.sysctls);
+        }
+        if let Some(priority) = gw_priority {
+            conflist["args"][GATEWAY_PRIORITY] = json!(priority);
+        }
+        let changed = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+        Ok(NetworkConfig { file: network.file, ..changed })
+    }
+}
+
+/// Adds sysctls to the plugin `tuning`, which sets them in the container.
+fn add_sysctls(plugins: &mut Value, sysctls: &Map<String, Value>) {
+    let Some(plugins) = plugins.as_array_mut() else { return };
+    if plugins.iter().all(|plugin| plugin["type"] != "tuning") {
+        plugins.push(json!({"type": "tuning"}));
+    }
+    for tuning in plugins.iter_mut().filter(|plugin| plugin["type"] == "tuning") {
+        sysctls.iter().for_each(|(name, value)| tuning["sysctl"][name] = value.clone());
+    }
+}
+
+/// Where the configuration of an attachment has the value of `--gw-priority`.
+const GATEWAY_PRIORITY: &str = "gateway_priority";
+/// Where the configuration of an attachment has the sysctls of `--driver-opt`. Those of `tuning` include the network's.
+const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
+
+/// The value of `--gw-priority` in the saved configuration of an attachment. Without one, it is 0.
+pub(crate) fn gateway_priority(config: &[u8]) -> i64 {
+    let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
+    conflist["args"][GATEWAY_PRIORITY].as_i64().unwrap_or_default()
+}
+
+/// The options of `cnm connect` that are in the saved configuration of an attachment, each after a space.
+pub(crate) fn saved_options(config: &[u8]) -> String {
+    let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
+    let priority = conflist["args"][GATEWAY_PRIORITY].as_i64().map(|priority| format!(" --gw-priority {priority}"));
+    let sysctls = conflist["args"][ENDPOINT_SYSCTLS].as_object().into_iter().flatten().map(|(name, value)| {
+        format!(" --driver-opt {}", quote(&format!("{SYSCTLS}={name}={}", value.as_str().unwrap_or_default())))
+    });
+    priority.into_iter().chain(sysctls).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(options: &[(&str, &str)]) -> Result<DriverOptions, String> {
+        let options: Vec<_> = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        DriverOptions::parse(&options).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn sysctls_are_added_to_the_plugin_tuning() {
+        let value = "net.ipv4.conf.IFNAME.log_martians=1,net.ipv4.conf.IFNAME.forwarding=0";
+        let options = parse(&[(SYSCTLS, value), (IFNAME, "net7")]).unwrap();
+        assert_eq!(options.ifname.as_deref(), Some("net7"));
+        let expected = json!({"net.ipv4.conf.IFNAME.log_martians": "1", "net.ipv4.conf.IFNAME.forwarding": "0"});
+        for mut plugins in [json!([{"type": "bridge"}]), json!([{"type": "bridge"}, {"type": "tuning"}])] {
+            add_sysctls(&mut plugins, &options.sysctls);
+            assert_eq!(plugins, json!([{"type": "bridge"}, {"type": "tuning", "sysctl": expected}]));
+        }
+    }
+
+    #[test]
+    fn errors_name_the_option() {
+        for (option, expected) in [
+            ((SYSCTLS, "x"), "endpoint.sysctls=x: expected sysctls like net.ipv4.conf.IFNAME"),
+            ((MAC, "x"), "endpoint.macaddress=x: expected a MAC address"),
+            ((MAC, "01:00:00:00:00:01"), "an interface cannot have a multicast address"),
+            (("com.docker.network.endpoint.sysctl", "x"), "did you mean com.docker.network.endpoint.sysctls?"),
+            (("x", "y"), "there is no option x; the options are com.docker.network.endpoint.ifname, "),
+        ] {
+            let error = parse(&[option]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

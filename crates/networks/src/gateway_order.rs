@@ -1,0 +1,145 @@
+//! Which network is the gateway of a container that has several: the one with the highest `--gw-priority`.
+//!
+//! Each network adds a default route, and the kernel takes the one with the lowest metric. A network is connected with a metric behind
+//! all others. So only metrics have to be raised, which CHECK accepts.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::iter::once;
+
+use cni::{Code, Error};
+use linux::Linux;
+use model::{Change, Family, Kernel, LinkName, Netns, Route};
+
+use libcni::cache::Attachment;
+use libcni::sandbox::Sandbox;
+
+use crate::endpoint_options::gateway_priority;
+
+/// The code of errors about a difference, as with CHECK of the plugins.
+const DIFFERENCE: Code = Code::Other(100);
+
+/// The interfaces of a sandbox that are connected to networks, with the priorities of their gateways.
+pub(crate) struct GatewayOrder<'a> {
+    sandbox: Sandbox,
+    /// The one that the command is about is the first.
+    attachments: Vec<(&'a Attachment, i64)>,
+}
+
+impl<'a> GatewayOrder<'a> {
+    /// The order in the sandbox of `attachment`. `all` are the attachments of the host. `None` if no network has a priority there.
+    pub(crate) fn of(attachment: &'a Attachment, all: &'a [Attachment]) -> Option<Self> {
+        let sandbox = Sandbox::at(&attachment.netns);
+        let others = all.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
+        let attachments: Vec<_> = once(attachment)
+            .chain(others)
+            .map(|attachment| (attachment, gateway_priority(&attachment.config)))
+            .collect();
+        attachments.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, attachments })
+    }
+
+    /// The attachments and their priorities, by the indices of their interfaces.
+    fn by_link(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a Attachment, i64)>, Error> {
+        let mut links = BTreeMap::new();
+        for (attachment, priority) in &self.attachments {
+            if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? {
+                links.insert(link.index, (*attachment, *priority));
+            }
+        }
+        Ok(links)
+    }
+
+    /// Describes a default route of another network that is on the wrong side of the attachment's own one. Routes by other interfaces,
+    /// such as a VPN in the container, do not count.
+    ///
+    /// # Errors
+    /// If the kernel does not list the routes.
+    pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
+        let mut kernel = self.sandbox.open()?;
+        let links = self.by_link(&mut kernel)?;
+        let routes = kernel.default_routes(Netns::Sandbox)?;
+        let routes: Vec<_> = routes.iter().filter_map(|route| Some((route, *links.get(&route.link)?))).collect();
+
+        for (route, (wanted, priority)) in &routes {
+            for (other_route, (other, other_priority)) in &routes {
+                let is_before = other_route.family == route.family && other_route.priority <= route.priority;
+                if is_before && other_priority < priority && [*wanted, *other].contains(&self.attachments[0].0) {
+                    let (wanted, other) = (&wanted.network, &other.network);
+                    let msg = format!(
+                        "the default route of {other} is before that of {wanted}, whose --gw-priority is higher"
+                    );
+                    return Ok(Some(Error::new(DIFFERENCE, msg)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Orders the default routes by the priorities. Those with the same priority keep their order.
+    ///
+    /// # Errors
+    /// If the kernel refuses a change.
+    pub(crate) fn apply(&self) -> Result<(), Error> {
+        let mut kernel = self.sandbox.open()?;
+        let links = self.by_link(&mut kernel)?;
+        let priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
+        for family in Family::BOTH {
+            let mut routes = default_routes(&mut kernel, family)?;
+            routes.sort_by_key(|route| (Reverse(priority_of(route.link)), route.priority));
+
+            let mut changes = Vec::new();
+            for (route, metric) in
+                routes.iter().zip(raised_metrics(&routes)).filter(|(route, metric)| route.priority != *metric)
+            {
+                // There is always a route, also in between.
+                changes.extend([
+                    Change::AddRoute(Route { priority: metric, ..route.clone() }),
+                    Change::DeleteRoute(route.clone()),
+                ]);
+            }
+            kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+}
+
+/// The default routes of the main table.
+fn default_routes(kernel: &mut Linux, family: Family) -> Result<Vec<Route>, Error> {
+    let mut routes = Vec::new();
+    for default in kernel.default_routes(Netns::Sandbox)?.into_iter().filter(|route| route.family == family) {
+        let is_same = |route: &Route| {
+            route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family && route.priority == default.priority
+        };
+        routes.extend(kernel.routes(Netns::Sandbox, default.link)?.into_iter().find(is_same));
+    }
+    Ok(routes)
+}
+
+/// The metrics that give the routes this order. None is lower than before.
+fn raised_metrics(routes: &[Route]) -> Vec<u32> {
+    let mut next = 0;
+    let raise = |route: &Route| {
+        let metric = route.priority.max(next);
+        next = metric.saturating_add(1);
+        metric
+    };
+    routes.iter().map(raise).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_are_only_raised() {
+        let routes = |metrics: &[u32]| {
+            let route = |metric: &u32| Route { priority: *metric, ..Route::new("0.0.0.0/0".parse().unwrap(), None) };
+            metrics.iter().map(route).collect::<Vec<_>>()
+        };
+        for (before, after) in
+            [(&[0, 1, 2][..], &[0, 1, 2][..]), (&[2, 0, 1], &[2, 3, 4]), (&[100, 0, 200], &[100, 101, 200])]
+        {
+            assert_eq!(raised_metrics(&routes(before)), after);
+        }
+    }
+}

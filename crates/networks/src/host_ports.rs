@@ -1,0 +1,69 @@
+//! Whether a program of the host uses a port that `cnm connect` publishes.
+//!
+//! Plugins do not look for such programs: podman and nerdctl hold the ports with sockets of their own before they call them.
+
+use std::io::ErrorKind::AddrInUse;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+
+use cni::{Code, Error};
+use linux::Linux;
+use model::{Kernel, Netns};
+use serde_json::Value;
+
+/// The port of DNS.
+const DNS_PORT: u16 = 53;
+
+/// Fails if a program listens on one of the ports in `portMappings`. `default` is the address of those without `hostIP`, if the network has
+/// one.
+///
+/// # Errors
+/// The port, and how to find the program.
+pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>) -> Result<(), Error> {
+    // Containers do not need these sockets, except those that 1d1cf5d has connected.
+    let resolver = dns::gateways()?;
+    for mapping in mappings.as_array().into_iter().flatten() {
+        // The plugin explains invalid values.
+        let text = |key: &str| mapping[key].as_str().unwrap_or_default().to_ascii_lowercase();
+        let Some(port) = mapping["hostPort"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
+        let protocol = Some(text("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or_else(|| "tcp".into());
+        let is_used = |ip: IpAddr| {
+            let address = SocketAddr::new(ip, port);
+            let result = match &*protocol {
+                "tcp" => TcpListener::bind(address).map(drop),
+                "udp" => UdpSocket::bind(address).map(drop),
+                _ => Ok(()),
+            };
+            result.is_err_and(|error| error.kind() == AddrInUse)
+        };
+
+        let host_ip = text("hostIP").parse::<IpAddr>().ok().or(default.filter(|_| text("hostIP").is_empty()));
+        let used = match host_ip {
+            Some(ip) if !ip.is_unspecified() => Some(ip).filter(|ip| is_used(*ip)),
+            _ if [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()].into_iter().any(is_used) => {
+                let is_resolver = |ip: &IpAddr| port == DNS_PORT && resolver.contains(ip);
+                published_addresses()?.into_iter().find(|ip| !is_resolver(ip) && is_used(*ip))
+            }
+            _ => None,
+        };
+        if let Some(ip) = used {
+            let msg = format!("port {port}/{protocol} of the host is in use: a program listens at {ip}");
+            return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
+                "choose another hostPort, or end the program, which `ss -lnp 'sport = :{port}'` shows"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The addresses at which a port without `hostIP` is published: those of the host, and 127.0.0.1. Other loopback addresses belong to
+/// programs of the host.
+fn published_addresses() -> Result<Vec<IpAddr>, Error> {
+    let mut host = Linux::open(None)?;
+    let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];
+    for link in host.links(Netns::Host, 0)? {
+        addresses.extend(host.addresses(Netns::Host, link.index)?.iter().map(|address| address.addr()));
+    }
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    addresses.retain(|ip| (!ip.is_loopback() || *ip == Ipv4Addr::LOCALHOST) && !is_link_local(ip));
+    Ok(addresses)
+}

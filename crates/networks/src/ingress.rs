@@ -1,0 +1,77 @@
+//! Makes a host without a container publish the ports of an overlay with `ingress`.
+
+use cni::json::Node;
+use cni::{Code, Error};
+use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
+use libcni::metadata::Origin;
+use libcni::plugin_chain::{attach, detach, join_errors};
+use libcni::runtime::{Runtime, lock_network};
+use linux::{Linux, named_netns};
+use model::{LockMode, network_group};
+
+use crate::podman_copies::has_copy;
+use crate::store;
+use crate::target::DEFAULT_IFNAME;
+
+/// Whether all hosts publish the ports of a network.
+pub fn has_ingress(network: &NetworkConfig) -> bool {
+    network.plugins.first().is_some_and(|plugin| {
+        plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag("ingress").unwrap_or_default()
+    })
+}
+
+/// Calls [`join`] for the selected networks that have `ingress`, also after a failure.
+///
+/// # Errors
+/// All errors of [`join`].
+pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool) -> Result<(), Error> {
+    let mut networks = store::networks(runtime)?;
+    // Without a copy, the links of a network would stay when podman removes it.
+    let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
+    networks.retain(|network| has_ingress(network) && is_removable(network) && is_selected(network));
+    let join = |network: &NetworkConfig| {
+        join(runtime, network).map_err(|error| error.context(format!("network {}", network.name)))
+    };
+    let errors: Vec<Error> = networks.iter().filter_map(|network| join(network).err()).collect();
+    if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
+}
+
+/// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports without a
+/// container. Does nothing if it has one, or if the network was removed since it was read.
+///
+/// An empty sandbox is connected for a moment. The links and rules stay.
+///
+/// # Errors
+/// If it cannot be connected. Then nothing is left of it.
+pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let _lock = lock_network(&network.name, LockMode::Exclusive)?;
+    if !network.file.exists() {
+        return Ok(());
+    }
+
+    let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
+    let failed = |error: std::io::Error| Error::new(Code::InvalidNetns, format!("cannot create a sandbox: {error}"));
+    let path = named_netns::path(&name);
+    let attachment = Attachment {
+        network: network.name.clone(),
+        container_id: name.clone(),
+        ifname: DEFAULT_IFNAME.to_owned(),
+        netns: path.to_string_lossy().into_owned(),
+        config: network.bytes.clone(),
+        ..Attachment::default()
+    };
+    if path.exists() {
+        // An earlier command was killed.
+        detach(runtime, &attachment)?;
+        named_netns::remove(&name).map_err(failed)?;
+    }
+
+    if lifecycle::connected_endpoints(&mut Linux::open(None)?)?.iter().any(|owner| owner.network == network.name) {
+        return Ok(());
+    }
+    named_netns::create(&name).map_err(failed)?;
+    let joined = attach(runtime, network, &attachment, false)
+        .and_then(|result| detach(runtime, &Attachment { result: Some(result), ..attachment }));
+    joined.and(named_netns::remove(&name).map_err(failed))
+}

@@ -1,0 +1,35 @@
+//! Creates, connects, removes, prunes and repairs networks, for the command `cnm` and for the drivers of podman and
+//! Docker.
+//!
+//! Actions take their own options and return what they have done. They parse no command line, and print only warnings.
+
+pub mod attach;
+pub mod checks;
+pub mod cluster;
+pub mod connect;
+pub mod create;
+pub mod defaults;
+pub mod endpoint_options;
+pub mod error;
+mod gateway_order;
+mod host_addresses;
+mod host_ports;
+pub mod ingress;
+mod misspelling;
+pub mod mtu;
+pub mod new_network;
+pub mod podman_copies;
+mod pool;
+pub mod privileges;
+pub mod properties;
+pub mod prune;
+pub mod readable;
+mod refused_packets;
+pub mod remove;
+pub mod repair;
+pub mod settings;
+pub mod status;
+pub mod store;
+pub mod subnets;
+pub mod target;
+mod unknown_keys;

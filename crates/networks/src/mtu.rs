@@ -1,0 +1,44 @@
+//! The MTU of new bridge networks: that of the way out, like podman's own networks.
+//!
+//! With 1500, transfers of rootless podman take ten times as long as with the 65520 of its way out. Behind a VPN, packets of 1500 bytes
+//! are too large.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use linux::Linux;
+use model::{Kernel, LinkName, Netns};
+use serde_json::{Value, json};
+
+/// Addresses for documentation. No packet is sent to them.
+const OUTSIDE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// The MTU that the kernel chooses for a bridge and a veth pair.
+pub(crate) const DEFAULT: u32 = 1500;
+
+/// Chooses the MTU in the configuration of a bridge network if it is `unset`: that of the network's containers, or that of the way out
+/// if there are none.
+pub fn choose(plugin: &mut Value, unset: &Value) {
+    if plugin["type"] != "bridge" || plugin["mtu"] != *unset {
+        return;
+    }
+    let bridge = plugin["bridge"].as_str().unwrap_or_default().to_owned();
+    let find = |mut host: Linux| mtu_of_ports(&mut host, bridge).or_else(|| mtu_of_way_out(&mut host));
+    match Linux::open(None).ok().and_then(find).filter(|mtu| *mtu != DEFAULT) {
+        Some(mtu) => plugin["mtu"] = json!(mtu),
+        None => drop(plugin.as_object_mut().and_then(|keys| keys.remove("mtu"))),
+    }
+}
+
+/// The smallest MTU of a bridge's ports. `None` if it has none.
+fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
+    let bridge = host.link(Netns::Host, &LinkName::Name(bridge)).ok()??;
+    host.links(Netns::Host, bridge.index).ok()?.iter().map(|port| port.mtu).min()
+}
+
+/// The MTU of the route to other networks. A VPN may have one that is no default route.
+fn mtu_of_way_out(host: &mut Linux) -> Option<u32> {
+    let route = OUTSIDE.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
+    let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;
+    Some(if route.mtu == 0 { link.mtu } else { route.mtu })
+}

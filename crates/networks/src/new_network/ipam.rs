@@ -1,0 +1,210 @@
+//! The addresses of a new network: the configuration of its IPAM plugin.
+
+use std::net::IpAddr;
+
+use cni::Error;
+use ipnet::IpNet;
+use model::interface::first_address;
+use model::{Family, default_host_prefix};
+use serde_json::{Value, json};
+
+use super::description::{NewNetwork, NewSubnet};
+use super::driver::Driver;
+use super::options;
+use super::routes::push;
+use crate::error::NetworkError;
+
+/// The destinations of the default routes of IPv4 and IPv6.
+const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];
+
+impl NewNetwork {
+    pub(crate) fn has_family(&self, family: Family) -> bool {
+        self.subnets.iter().any(|subnet| Family::of(subnet.subnet.addr()) == family)
+    }
+
+    /// The configuration of `host-local`.
+    pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
+        let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range(subnet, options.host_prefix)?])));
+        let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
+        if let Some(prefix) = options.host_prefix
+            && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
+        {
+            let subnets: Vec<String> = self.subnets.iter().map(|new| new.subnet.to_string()).collect();
+            let msg = format!("option hostPrefix={prefix}: {} cannot have parts of this size", subnets.join(", "));
+            let advice = "choose a longer prefix than that of the subnet, and no --ip-range";
+            return Err(NetworkError::of_options(&["hostPrefix"], Error::config(msg).with_details(advice)));
+        }
+
+        let mut ipam = json!({"type": "host-local", "ranges": ranges});
+        if !self.internal && options.default_route {
+            let destinations = DEFAULT_ROUTES.into_iter().zip(Family::BOTH);
+            let route = |(destination, _)| match options.metric {
+                Some(metric) => json!({"dst": destination, "priority": metric}),
+                None => json!({"dst": destination}),
+            };
+            ipam["routes"] = destinations.filter(|(_, family)| self.has_family(*family)).map(route).collect();
+        }
+        Ok(ipam)
+    }
+
+    fn range(&self, new: &NewSubnet, host_prefix: Option<u8>) -> Result<Value, Error> {
+        let NewSubnet { subnet, gateway, range } = new;
+        if subnet.trunc() != *subnet {
+            return Err(Error::config(format!("subnet {subnet}: {} is not the first address", subnet.addr()))
+                .with_details(format!("use {}", subnet.trunc())));
+        }
+
+        let outside =
+            |what: &str, address: &IpAddr| Error::config(format!("{what} {address} is not in the subnet {subnet}"));
+        let mut conf = json!({"subnet": subnet.to_string()});
+        if let Some(gateway) = gateway {
+            if self.driver == Driver::Overlay {
+                let msg = format!("gateway {gateway}: an overlay has no common gateway");
+                return Err(Error::config(msg).with_details(
+                    "leave it out: each host is the gateway of its containers, with the first address of its part of the subnet",
+                ));
+            }
+            if !subnet.contains(gateway) {
+                return Err(outside("gateway", gateway));
+            }
+        }
+        // host-local has the same default. podman and nerdctl show the gateway only if the file has it.
+        let gateway = gateway.or_else(|| first_address(*subnet).filter(|_| self.driver != Driver::Overlay));
+        if let Some(gateway) = gateway {
+            conf["gateway"] = json!(gateway);
+        }
+        if let Some(prefix) = new.host_prefix(host_prefix) {
+            conf["hostPrefix"] = json!(prefix);
+        }
+
+        if let Some((first, last)) = range {
+            for address in [first, last] {
+                if !subnet.contains(address) {
+                    return Err(outside("IP range:", address));
+                }
+            }
+            if first > last {
+                return Err(Error::config(format!("IP range {first}-{last}: the first address is after the last")));
+            }
+            // host-local knows that containers cannot have the first and the last address of a subnet. It would assign them if they
+            // were in the configuration.
+            if *first != subnet.network() {
+                conf["rangeStart"] = json!(first);
+            }
+            if *last != subnet.broadcast() {
+                conf["rangeEnd"] = json!(last);
+            }
+        }
+        Ok(conf)
+    }
+}
+
+/// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and nerdctl pass.
+pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError> {
+    if !options.default_route {
+        let error =
+            Error::config("option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server")
+                .with_details("give them a high metric, so that another network is the gateway: -o metric=1000");
+        return Err(NetworkError::of_options(&["no_default_route"], error));
+    }
+    let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
+    let mut ipam = json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]});
+    if let Some(metric) = options.metric {
+        ipam["priority"] = json!(metric);
+    }
+    Ok(ipam)
+}
+
+/// The addresses in a configuration of the IPAM plugin `static`, with their gateways.
+pub fn static_addresses(ipam: &Value) -> Vec<(IpNet, Option<IpAddr>)> {
+    let entries = ipam["addresses"].as_array().filter(|_| ipam["type"] == "static").into_iter().flatten();
+    let read = |entry: &Value| {
+        let gateway = entry["gateway"].as_str().and_then(|text| text.parse().ok());
+        Some((entry["address"].as_str()?.parse().ok()?, gateway))
+    };
+    entries.filter_map(read).collect()
+}
+
+/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns all its default
+/// routes. Other plugins have keys that we do not know, but most of them have `routes`.
+pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
+    for (address, gateway) in static_addresses(ipam) {
+        let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
+        let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
+        // If packets pass the host, it is the gateway.
+        if !is_listed && (gateway.is_some() || driver.has_ports()) {
+            push(&mut ipam["routes"], json!({"dst": destination}));
+        }
+    }
+    let routes = ipam.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
+    routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
+}
+
+/// Adds default routes and their `metric` to the configuration of another IPAM plugin than `host-local` and `dhcp`.
+pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
+    let routes = complete_default_routes(driver, ipam);
+    let Some(metric) = metric else { return Ok(()) };
+    if routes.is_empty() {
+        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route")
+            .with_details("add one, if the plugin has this key: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'"));
+    }
+    routes.into_iter().for_each(|route| route["priority"] = json!(metric));
+    Ok(())
+}
+
+/// The key of `host-local` with the names and addresses of `--aux-address`.
+pub const AUX_ADDRESSES: &str = "auxiliaryAddresses";
+
+impl NewNetwork {
+    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's IPAM plugin.
+    ///
+    /// # Errors
+    /// If an address is in no subnet, or a host would have it as the gateway of the containers.
+    pub(crate) fn exclude_addresses(&self, ipam: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
+        let host_prefix = options::parse(self.driver, &self.options)?.host_prefix;
+        for (name, address) in addresses {
+            let refuse = |why: &str, advice: &str| {
+                Err(Error::config(format!("--aux-address {address} {why}")).with_details(advice))
+            };
+            let Some(subnet) = self.subnets.iter().find(|new| new.subnet.contains(address)) else {
+                return refuse("is not in a subnet of the network", "name its subnet with --subnet");
+            };
+            if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
+                let advice =
+                    "each host has the first address of its part of the subnet; give the other machine another one";
+                return refuse("is the gateway of a host", advice);
+            }
+            let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
+            if self.driver != Driver::Overlay && self.driver.has_ports() && gateway == Some(*address) {
+                return refuse("is the gateway, which this host has", "choose another --gateway");
+            }
+
+            if !ipam[AUX_ADDRESSES][name].is_null() {
+                return refuse(&format!("has the name {name}, like another one"), "give each address its own name");
+            }
+            ipam[AUX_ADDRESSES][name] = json!(address);
+        }
+        Ok(())
+    }
+}
+
+impl NewSubnet {
+    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4 and IPv6, it is for
+    /// the subnet that can be divided so.
+    fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
+        let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
+        option.filter(|prefix| self.range.is_none() && is_valid(prefix))
+    }
+
+    /// The gateway of the host that assigns an address of an overlay. `host_prefix` is the option of this name.
+    fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
+        match self.range {
+            Some((first, _)) if first != self.subnet.network() => Some(first),
+            Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
+            _ => {
+                let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
+                first_address(IpNet::new(address, prefix).ok()?)
+            }
+        }
+    }
+}

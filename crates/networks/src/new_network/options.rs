@@ -1,0 +1,340 @@
+//! The options of network drivers (`-o KEY=VALUE`), with the names of Docker, podman and the plugins.
+
+use std::collections::BTreeMap;
+
+use cni::Error;
+use serde_json::{Map, Value, json};
+
+use self::Setting::{
+    Bits, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, Of, ReadByCnm, Text, Unsupported,
+};
+use super::driver::Driver;
+use crate::error::NetworkError;
+use crate::misspelling::most_similar;
+
+const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
+const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];
+const ALL: &[Driver] = &[];
+
+/// What an option changes in the configuration.
+#[derive(Debug, Clone, Copy)]
+enum Setting {
+    /// A key of the driver's plugin whose value is `true` or `false`.
+    Flag(&'static str),
+    /// A key of the driver's plugin whose value is a number.
+    Number(&'static str),
+    /// A key of the driver's plugin whose value is a string.
+    Text(&'static str),
+    /// A key of the driver's plugin whose value is a list. The option has a colon between the elements.
+    List(&'static str),
+    /// A key whose value is a number of bits. The option may end with `k`, `M` or `G`.
+    Bits(&'static str),
+    /// A key of another plugin of the network, which has this type.
+    Of(&'static str, &'static Setting),
+    /// No key of a plugin: [`families`], [`Driver::with_mode`] or `cnm connect` reads the option.
+    ReadByCnm,
+    /// Whether other networks reach only published ports.
+    Isolate,
+    /// The prefix length of host subnets.
+    HostPrefix,
+    NoDefaultRoute,
+    /// The metric of the default route.
+    Metric,
+    /// An option of Docker or podman that is not supported, and what to do instead.
+    Unsupported(&'static str),
+}
+
+impl Setting {
+    /// The key of a plugin that gets the value.
+    const fn key(self) -> Option<&'static str> {
+        match self {
+            Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
+            Of(_, setting) => setting.key(),
+            _ => None,
+        }
+    }
+}
+
+/// An option of some drivers.
+struct OptionSpec {
+    /// [`ALL`] drivers, or those that have it.
+    drivers: &'static [Driver],
+    /// All names of the option. The first one is shown in errors.
+    names: &'static [&'static str],
+    setting: Setting,
+}
+
+impl OptionSpec {
+    fn is_for(&self, driver: Driver) -> bool {
+        let is_of_other_plugin = matches!(self.setting, Of(..)) && driver.has_ports();
+        self.drivers == ALL || self.drivers.contains(&driver) || is_of_other_plugin
+    }
+}
+
+const fn option(drivers: &'static [Driver], names: &'static [&'static str], setting: Setting) -> OptionSpec {
+    OptionSpec { drivers, names, setting }
+}
+
+const OPTIONS: &[OptionSpec] = &[
+    option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu")),
+    option(ALL, &["no_default_route"], NoDefaultRoute),
+    option(ALL, &["metric"], Metric),
+    option(ALL, &[ENABLE_IPV4], ReadByCnm),
+    option(ALL, &[ENABLE_IPV6], ReadByCnm),
+    option(ALL, &[INTERFACE_PREFIX], ReadByCnm),
+    option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4")),
+    option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6")),
+    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Of("portmap", &Text("defaultHostIP"))),
+    option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces")),
+    option(WITH_VETH, &["ingressRate"], Of("bandwidth", &Bits("ingressRate"))),
+    option(WITH_VETH, &["ingressBurst"], Of("bandwidth", &Bits("ingressBurst"))),
+    option(WITH_VETH, &["egressRate"], Of("bandwidth", &Bits("egressRate"))),
+    option(WITH_VETH, &["egressBurst"], Of("bandwidth", &Bits("egressBurst"))),
+    option(BRIDGES, &["com.docker.network.bridge.name", "bridge"], Text("bridge")),
+    option(BRIDGES, &["com.docker.network.bridge.enable_ip_masquerade", "ipMasq"], Flag("ipMasq")),
+    option(BRIDGES, &["com.docker.network.bridge.enable_icc", "icc"], Flag("icc")),
+    option(BRIDGES, &["com.docker.network.bridge.gateway_mode_ipv4", "gatewayModeIPv4"], Text("gatewayModeIPv4")),
+    option(BRIDGES, &["com.docker.network.bridge.gateway_mode_ipv6", "gatewayModeIPv6"], Text("gatewayModeIPv6")),
+    option(BRIDGES, &["isolate"], Isolate),
+    option(&[Driver::Bridge, Driver::UnmanagedBridge], &["vlan"], Number("vlan")),
+    option(&[Driver::Bridge, Driver::UnmanagedBridge], &[MODE], ReadByCnm),
+    option(&[Driver::UnmanagedBridge], &["com.docker.network.bridge.name", "bridge"], Text("bridge")),
+    option(&[Driver::Bridge], &["vrf"], Text("vrf")),
+    option(&[Driver::Macvlan, Driver::Ipvlan], &["parent", "master"], Text("master")),
+    option(&[Driver::Macvlan], &["mode", "macvlan_mode"], Text("mode")),
+    option(&[Driver::Ipvlan], &["mode", "ipvlan_mode"], Text("mode")),
+    option(&[Driver::Macvlan], &["bclim"], Number("bclim")),
+    option(&[Driver::Ipvlan], &["ipvlan_flag", "flag"], Text("flag")),
+    option(&[Driver::Macvlan], &["hostAccess"], Flag("hostAccess")),
+    option(&[Driver::Macvlan], &["hostAddress"], Text("hostAddress")),
+    option(&[Driver::Overlay], &["vni", "com.docker.network.driver.overlay.vxlanid_list"], Number("vni")),
+    option(&[Driver::Overlay], &["port"], Number("port")),
+    option(&[Driver::Overlay], &["underlay"], Text("underlay")),
+    option(&[Driver::Overlay], &["controlPlane"], Text("controlPlane")),
+    option(&[Driver::Overlay], &["hostPrefix"], HostPrefix),
+    option(&[Driver::Overlay], &["encrypted"], Flag("encrypted")),
+    option(&[Driver::Overlay], &["ingress"], Flag("ingress")),
+    option(
+        BRIDGES,
+        &["com.docker.network.bridge.inhibit_ipv4"],
+        Unsupported("to use a bridge without an address of the host, create the bridge, and add -o mode=unmanaged"),
+    ),
+    option(
+        ALL,
+        &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
+        Unsupported("leave it out: neighbours learn the MAC address of a new container without repeated messages"),
+    ),
+];
+
+pub(crate) const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
+pub(crate) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+/// The option with the first part of the names that interfaces get in containers: `net` for net0, net1, …
+pub const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
+/// podman's option that says whether the host manages the bridge of a network.
+const MODE: &str = "mode";
+
+impl Driver {
+    /// The driver for the option `mode` of bridge networks: with `unmanaged`, the bridge exists already.
+    ///
+    /// # Errors
+    /// If the mode is unknown.
+    pub fn with_mode(self, options: &BTreeMap<String, String>) -> Result<Self, NetworkError> {
+        match options.get(MODE).map(String::as_str).filter(|_| self == Self::Bridge) {
+            None | Some("" | "managed") => Ok(self),
+            Some("unmanaged") => Ok(Self::UnmanagedBridge),
+            Some(other) => Err(invalid_value(MODE, other, Error::config("expected managed or unmanaged"))),
+        }
+    }
+}
+
+/// Whether the options ask for IPv4 and IPv6. `None` if they do not say it.
+///
+/// # Errors
+/// If a value is not `true` or `false`.
+pub fn families(options: &BTreeMap<String, String>) -> Result<[Option<bool>; 2], NetworkError> {
+    let read = |name: &str| {
+        let value = options.get(name).map(|value| flag(value)).transpose();
+        value.map_err(|error| NetworkError::of_options(&[name], error.context(format!("option {name}"))))
+    };
+    Ok([read(ENABLE_IPV4)?, read(ENABLE_IPV6)?])
+}
+
+/// All names of the option that has this one. `None` if the driver has no such option.
+pub(crate) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
+    OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name)).map(|option| option.names)
+}
+
+/// The names of all options that a driver supports.
+pub fn option_names() -> impl Iterator<Item = &'static str> {
+    OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))).flat_map(|option| option.names).copied()
+}
+
+/// The options of a new network.
+#[derive(Debug)]
+pub struct Options {
+    /// Keys for the plugin of the driver.
+    pub keys: Map<String, Value>,
+    /// Keys for other plugins of the network, by their types.
+    pub other_plugins: BTreeMap<&'static str, Map<String, Value>>,
+    /// Whether other networks reach only published ports.
+    pub isolated: bool,
+    pub default_route: bool,
+    /// The metric of the default route.
+    pub metric: Option<u32>,
+    /// The prefix length of host subnets.
+    pub host_prefix: Option<u8>,
+}
+
+/// Parses the options of a network with this driver.
+///
+/// # Errors
+/// If the driver does not have an option, or its value has the wrong type.
+pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Result<Options, NetworkError> {
+    let mut parsed = Options {
+        keys: Map::new(),
+        other_plugins: BTreeMap::new(),
+        isolated: true,
+        default_route: true,
+        metric: None,
+        host_prefix: None,
+    };
+    for (name, value) in options {
+        let of_driver = OPTIONS.iter().filter(|option| option.is_for(driver));
+        let Some(option) = of_driver.clone().find(|option| option.names.contains(&name.as_str())) else {
+            if let Driver::Plugin(_) = driver {
+                parsed.keys.insert(name.clone(), json_or_text(value));
+                continue;
+            }
+            return Err(NetworkError::of_options(&[name], unknown_option(driver, name, of_driver)));
+        };
+
+        let context = |error: Error| invalid_value(name, value, error);
+        match option.setting {
+            Flag(_) | Number(_) | Text(_) | List(_) | Bits(_) => {
+                parsed.keys.extend(key_of(option.setting, value).map_err(context)?);
+            }
+            Of(plugin, setting) => {
+                parsed.other_plugins.entry(plugin).or_default().extend(key_of(*setting, value).map_err(context)?);
+            }
+            ReadByCnm => {
+                driver.with_mode(options)?;
+                families(options)?;
+                if name == INTERFACE_PREFIX {
+                    cni::validate_ifname(&format!("{value}0")).map_err(context)?;
+                }
+            }
+            // podman has a third value, "strict", which also drops packets of networks that are not isolated themselves.
+            Isolate => parsed.isolated = value == "strict" || flag(value).map_err(context)?,
+            NoDefaultRoute => parsed.default_route = !flag(value).map_err(context)?,
+            HostPrefix => {
+                let prefix = value.parse().map_err(|_| context(Error::config("expected a prefix length, like 26")))?;
+                parsed.host_prefix = Some(prefix);
+            }
+            Metric => {
+                parsed.metric = Some(value.parse().map_err(|_| context(Error::config("expected a number")))?);
+            }
+            Unsupported(instead) => {
+                let error = Error::config(format!("option {name} is not supported")).with_details(instead);
+                return Err(NetworkError::of_options(&[name], error));
+            }
+        }
+    }
+
+    if let Some(limits) = parsed.other_plugins.get_mut("bandwidth") {
+        add_bursts(limits);
+    }
+    Ok(parsed)
+}
+
+fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
+    NetworkError::of_options(&[name], error.context(format!("option {name}={value}")))
+}
+
+/// The longest burst that the plugin `bandwidth` accepts, bits.
+const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
+/// The shortest default burst, bits: a packet with the largest MTU, and its Ethernet header, must pass.
+const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
+/// The keys of the plugin `bandwidth` for each direction: rate and burst.
+pub(crate) const LIMITS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
+
+/// Adds the bursts that the plugin `bandwidth` needs. The default is the traffic of one second.
+fn add_bursts(limits: &mut Map<String, Value>) {
+    for (rate, burst) in LIMITS {
+        if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
+            limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
+        }
+    }
+}
+
+/// The key of a plugin that a setting names, with its value. `None` for settings without such a key.
+fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
+    let (key, value) = match setting {
+        Flag(key) => (key, json!(flag(value)?)),
+        Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
+        Text(key) => (key, json!(value)),
+        List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
+        List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
+        Bits(key) => (key, json!(bits(value)?)),
+        _ => return Ok(None),
+    };
+    Ok(Some((key.to_owned(), value)))
+}
+
+/// A value for a plugin whose keys we do not know: JSON, or otherwise a string.
+pub(crate) fn json_or_text(value: &str) -> Value {
+    serde_json::from_str(value).unwrap_or_else(|_| json!(value))
+}
+
+fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'a OptionSpec>) -> Error {
+    let known = known.filter(|option| !matches!(option.setting, Unsupported(_)));
+    let known: Vec<&str> = known.flat_map(|option| option.names.iter().copied()).collect();
+    let details = match most_similar(name, &known) {
+        Some(similar) => format!("did you mean {similar}?"),
+        None => format!("its options are {}", known.join(", ")),
+    };
+    let mode = if driver == Driver::UnmanagedBridge { " with mode=unmanaged" } else { "" };
+    Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
+}
+
+/// Replaces the key in the error of a plugin by the name that it has in the `options` of the user. `interface_option` is
+/// the option that the user has set by `--interface-name`.
+pub(crate) fn name_option(
+    mut error: Error,
+    options: &BTreeMap<String, String>,
+    interface_option: Option<&str>,
+) -> NetworkError {
+    // In the error of a plugin, a colon follows each key that it is about.
+    let mut parts: Vec<String> = error.msg.split(": ").map(str::to_owned).collect();
+    let mut names = Vec::new();
+    for option in OPTIONS {
+        let name = option.names.iter().copied().find(|name| options.contains_key(*name));
+        let Some((name, key)) = name.zip(option.setting.key()) else { continue };
+        let Some(part) = parts.iter_mut().find(|part| *part == key) else { continue };
+        names.push(name);
+        if Some(name) == interface_option && name != key {
+            *part = "--interface-name".to_owned();
+        } else if name != key {
+            *part = format!("option {name}");
+        }
+    }
+    error.msg = parts.join(": ");
+    NetworkError::of_options(&names, error)
+}
+
+/// Parses a boolean like Go. An option without a value (`-o icc`) is `true`.
+fn flag(text: &str) -> Result<bool, Error> {
+    match text {
+        "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(Error::config("expected true or false")),
+    }
+}
+
+/// Parses a number of bits, like `500k`, `100M` or `10G`. The units are those of `tc`: 1000, not 1024.
+fn bits(text: &str) -> Result<u64, Error> {
+    let units = [("k", 1_000), ("M", 1_000_000), ("G", 1_000_000_000)];
+    let unit = units.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)));
+    let (number, factor) = unit.unwrap_or((text, 1));
+    let bits = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
+    bits.ok_or_else(|| Error::config("expected a number of bits, like 500k, 100M or 10G"))
+}

@@ -1,0 +1,63 @@
+//! Copies of podman's overlays. podman does not report its drivers when it removes a network, so `cnm repair` finds that out by them.
+//!
+//! systemd runs it whenever podman's directory of networks changes (`cnm-ingress.path`).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cni::{Code, Error};
+use libcni::configuration::NetworkConfig;
+use libcni::metadata::Origin;
+use libcni::runtime::{Runtime, is_rootless_podman};
+use system::file::{self, Access, Durability};
+
+use crate::{cluster, store};
+
+/// Has the CNI configuration of each network, in a file with its name.
+const DIRECTORY: &str = "/var/lib/cnm/podman";
+
+fn path(network: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(network)
+}
+
+/// Whether a network has a copy, so that its removal will be noticed.
+pub fn has_copy(network: &str) -> bool {
+    path(network).exists()
+}
+
+/// The overlays that podman has.
+///
+/// # Errors
+/// If the networks cannot be read.
+pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let mut networks = store::networks(runtime)?;
+    networks.retain(|network| network.metadata.origin == Origin::Podman && cluster::definition(network).is_some());
+    Ok(networks)
+}
+
+/// The copies of networks that are not among `overlays` any more, or that were created again with other links or subnets.
+pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
+    let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten().map(|entry| entry.path());
+    let read = |file: PathBuf| {
+        let copy = NetworkConfig::from_saved(&fs::read(&file).ok()?, &runtime.config_dir).ok()?;
+        Some(NetworkConfig { file, ..copy })
+    };
+    let is_current =
+        |copy: &NetworkConfig| overlays.iter().any(|network| cluster::definition(network) == cluster::definition(copy));
+    files.filter(|_| !is_rootless_podman()).filter_map(read).filter(|copy| !is_current(copy)).collect()
+}
+
+/// Saves a copy of a network, unless it is there.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn save(network: &NetworkConfig) -> Result<(), Error> {
+    let path = path(&network.name);
+    if fs::read(&path).is_ok_and(|bytes| bytes == network.bytes) {
+        return Ok(());
+    }
+    // The caller has the lock of the configurations. The temporary file must not look like a copy.
+    let temporary = Path::new(DIRECTORY).with_extension("new");
+    file::replace(&path, &temporary, &network.bytes, Access::Public, Durability::Synced)
+        .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))
+}

@@ -1,0 +1,161 @@
+//! Chooses subnets for new networks.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use cni::Error;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use model::Family;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+use crate::subnets::{UsedSubnet, find_overlap};
+
+/// The default pools. Kubernetes, Docker, podman and nerdctl use other subnets by default.
+const DEFAULT_POOLS: [(IpNet, u8); 3] = [
+    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 80, 0, 0), 14)), 24),
+    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(172, 24, 0, 0), 14)), 24),
+    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 128, 0), 17)), 24),
+];
+/// The subnets of overlays are derived from their names, within this one.
+const OVERLAYS: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
+const OVERLAYS_PREFIX: u8 = 9;
+/// The size of an overlay: 256 hosts with 61 containers each.
+const OVERLAY_PREFIX: u8 = 18;
+
+/// A subnet that is divided into the subnets of new networks, like an entry of Docker's `default-address-pools`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Pool {
+    base: IpNet,
+    /// The prefix length of the parts.
+    size: u8,
+}
+
+/// The pools from which new networks get their subnets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Pools(pub Vec<Pool>);
+
+impl Default for Pools {
+    fn default() -> Self {
+        Self(DEFAULT_POOLS.into_iter().map(|(base, size)| Pool { base, size }).collect())
+    }
+}
+
+impl Pools {
+    /// The first unused subnet of a family; `None` if there is none.
+    pub(crate) fn next_free(&self, family: Family, used: &[UsedSubnet]) -> Option<IpNet> {
+        self.0.iter().filter(|pool| Family::of(pool.base.addr()) == family).find_map(|pool| pool.next_free(used))
+    }
+
+    /// The pools, for messages.
+    pub(crate) fn names(&self) -> String {
+        let names: Vec<String> = self.0.iter().map(|pool| pool.base.to_string()).collect();
+        names.join(", ")
+    }
+}
+
+impl Pool {
+    /// Checks that the parts are smaller than the pool, and have addresses for containers.
+    ///
+    /// # Errors
+    /// If they are not.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let Self { base, size } = self;
+        if *size < base.prefix_len() || *size > base.max_prefix_len() - 2 {
+            let msg = format!("size = {size} is not between the prefix lengths of {base} and of the smallest subnet");
+            return Err(Error::config(msg));
+        }
+        Ok(())
+    }
+
+    fn next_free(&self, used: &[UsedSubnet]) -> Option<IpNet> {
+        let mut candidate = IpNet::new_assert(self.base.network(), self.size);
+        while self.base.contains(&candidate) {
+            let Some(other) = find_overlap(used, &candidate) else { return Some(candidate) };
+            // If the other one is larger, all candidates in it are used.
+            let end = if other.subnet.contains(&candidate) { other.subnet } else { candidate };
+            candidate = IpNet::new_assert(address_after(end)?, self.size);
+        }
+        None
+    }
+}
+
+/// The address after the last one of a subnet. `None` if the subnet ends with the last address of its family.
+fn address_after(subnet: IpNet) -> Option<IpAddr> {
+    match subnet.broadcast() {
+        IpAddr::V4(last) => last.to_bits().checked_add(1).map(|next| Ipv4Addr::from_bits(next).into()),
+        IpAddr::V6(last) => last.to_bits().checked_add(1).map(|next| Ipv6Addr::from_bits(next).into()),
+    }
+}
+
+/// The subnet of an overlay for which the user has chosen none. It follows from the network's name, so that it is the same on each
+/// host.
+pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
+    let digest = Sha256::digest(network);
+    let number = u32::from_be_bytes([digest[4], digest[5], digest[6], digest[7]]);
+    let number = number % (1 << (OVERLAY_PREFIX - OVERLAYS_PREFIX));
+    let address = OVERLAYS.to_bits() | number << (32 - OVERLAY_PREFIX);
+    Ipv4Net::new_assert(Ipv4Addr::from_bits(address), OVERLAY_PREFIX).into()
+}
+
+/// A unique local IPv6 subnet (RFC 4193). It follows from the network's name, so that it is the same on each host of an overlay.
+pub(crate) fn derived_ula(network: &str) -> IpNet {
+    let digest = Sha256::digest(network);
+    let mut address = [0; 16];
+    address[0] = 0xfd;
+    address[1..8].copy_from_slice(&digest[..7]);
+    Ipv6Net::new_assert(address.into(), 64).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+
+    fn pools(text: &str) -> Pools {
+        Settings::parse(&format!("default-address-pools = {text}")).unwrap().pools()
+    }
+
+    fn used(subnets: &[&str]) -> Vec<UsedSubnet> {
+        subnets.iter().map(|subnet| UsedSubnet { subnet: subnet.parse().unwrap(), user: String::new() }).collect()
+    }
+
+    fn next(pools: &Pools, family: Family, subnets: &[&str]) -> Option<String> {
+        pools.next_free(family, &used(subnets)).map(|subnet| subnet.to_string())
+    }
+
+    #[test]
+    fn the_first_free_subnet_of_a_pool_is_chosen() {
+        let pools = pools(r#"[{ base = "10.1.0.0/22", size = 24 }, { base = "10.9.0.0/16", size = 20 }]"#);
+        for (used, expected) in [
+            (&[][..], "10.1.0.0/24"),
+            (&["10.1.0.0/24"], "10.1.1.0/24"),
+            (&["10.1.0.7/32", "10.1.1.128/25", "10.1.3.0/24"], "10.1.2.0/24"),
+            (&["10.1.0.0/23"], "10.1.2.0/24"),
+            (&["10.0.0.0/14"], "10.9.0.0/20"),
+            (&["10.0.0.0/14", "10.9.0.0/17"], "10.9.128.0/20"),
+        ] {
+            assert_eq!(next(&pools, Family::V4, used).as_deref(), Some(expected), "{used:?}");
+        }
+        assert_eq!(next(&pools, Family::V4, &["10.0.0.0/8"]), None);
+        assert_eq!(next(&pools, Family::V6, &[]), None);
+    }
+
+    #[test]
+    fn pools_may_end_with_the_last_address_and_have_many_subnets() {
+        let last = pools(r#"[{ base = "255.255.255.0/24", size = 24 }, { base = "fd00::/8", size = 64 }]"#);
+        assert_eq!(next(&last, Family::V4, &["255.255.255.0/24"]), None);
+        assert_eq!(next(&last, Family::V6, &["fd00::/9"]).as_deref(), Some("fd80::/64"));
+    }
+
+    #[test]
+    fn subnets_that_follow_from_a_name_are_valid() {
+        for name in ["web", "db", "a"] {
+            let overlay = derived_overlay_subnet(name);
+            assert!("10.128.0.0/9".parse::<IpNet>().unwrap().contains(&overlay) && overlay.trunc() == overlay);
+            let ula = derived_ula(name);
+            assert!("fd00::/8".parse::<IpNet>().unwrap().contains(&ula) && ula.trunc() == ula);
+        }
+        assert_ne!(derived_overlay_subnet("web"), derived_overlay_subnet("db"));
+    }
+}

@@ -1,0 +1,36 @@
+//! Checks that the user is root, and prints the command for sudo.
+
+use std::env;
+
+use cni::{Code, Error};
+use system::process::is_root;
+
+/// Variables that change what a command does. sudo removes them from the environment.
+const VARIABLES: [&str; 6] = ["NETCONFPATH", "CNI_PATH", "CNI_IFNAME", "CNI_ARGS", "CAP_ARGS", "CNM_TRACE"];
+
+/// Checks that the user is root.
+///
+/// # Errors
+/// Code 4, with the same command line for sudo.
+pub fn require_root() -> Result<(), Error> {
+    if is_root() {
+        return Ok(());
+    }
+    let variables = VARIABLES.iter().filter_map(|name| {
+        let value = env::var_os(name).filter(|value| !value.is_empty())?;
+        Some(format!("{name}={}", quote(&value.to_string_lossy())))
+    });
+    let arguments = env::args_os().map(|argument| quote(&argument.to_string_lossy()));
+    let command: Vec<String> = variables.chain(arguments).collect();
+    Err(Error::new(Code::InvalidEnvironment, format!("run as root: sudo {}", command.join(" "))))
+}
+
+/// Quotes a word for a shell, if necessary.
+pub fn quote(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}

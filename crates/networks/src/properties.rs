@@ -1,0 +1,61 @@
+//! What Docker's terms say about a network: its driver, scope and address families.
+
+use cni::json::Node;
+use libcni::configuration::NetworkConfig;
+use serde_json::json;
+
+use crate::new_network::static_addresses;
+
+/// Docker's name of its own IPAM driver.
+pub const DEFAULT_IPAM: &str = "default";
+/// Plugins whose networks connect several hosts. Their scope is "cluster", that of others "local".
+const CLUSTER_DRIVERS: [&str; 10] = [
+    "vxlan-overlay",
+    "overlay",
+    "flannel",
+    "calico",
+    "cilium-cni",
+    "weave-net",
+    "antrea",
+    "kube-ovn",
+    "ovn-k8s-cni-overlay",
+    "romana",
+];
+
+/// Docker's name of the network's driver. For plugins that Docker does not have, the name of the first plugin.
+pub fn driver(network: &NetworkConfig) -> &str {
+    match network.plugins[0].kind.as_str() {
+        "vxlan-overlay" => "overlay",
+        "none" => "null",
+        other => other,
+    }
+}
+
+/// `cluster` if the network connects several hosts, otherwise `local`.
+pub fn scope(network: &NetworkConfig) -> &'static str {
+    if CLUSTER_DRIVERS.contains(&network.plugins[0].kind.as_str()) { "cluster" } else { "local" }
+}
+
+/// Whether the network is not connected to others.
+pub fn is_internal(network: &NetworkConfig) -> bool {
+    Node::root(&network.plugins[0].conf).flag("internal").unwrap_or_default()
+}
+
+/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not report, as with DHCP, it is IPv4.
+pub fn has_family(network: &NetworkConfig, v6: bool) -> bool {
+    let mut subnets = network.ip_subnets();
+    let ipam = json!(network.ipam().map(|ipam| ipam.value()));
+    subnets.extend(static_addresses(&ipam).into_iter().map(|(address, _)| address));
+    if subnets.is_empty() {
+        return !v6 && ipam_driver(network) != DEFAULT_IPAM;
+    }
+    subnets.iter().any(|subnet| subnet.addr().is_ipv6() == v6)
+}
+
+/// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.
+pub fn ipam_driver(network: &NetworkConfig) -> &str {
+    match network.ipam().and_then(|ipam| ipam.text("type").ok()?) {
+        None | Some("host-local" | "host-local-ipam") => DEFAULT_IPAM,
+        Some(other) => other,
+    }
+}

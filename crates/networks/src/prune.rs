@@ -1,0 +1,302 @@
+//! Removes what belongs to deleted sandboxes, for `cnm prune` and `cnm network rm`.
+//!
+//! First calls DEL for each attachment whose sandbox is deleted, then GC of the plugins. GC removes everything of the attachments that
+//! are not in its list. So these are listed: the attachments that runtimes have saved, and those that exist in the kernel. If the
+//! configuration of a network was deleted, there is no plugin to call, so the links that the plugins of cnm created for it are deleted here.
+
+use std::collections::BTreeSet;
+
+use cni::{Code, Command, Error};
+use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::metadata::Origin;
+use libcni::plugin_chain::{detach, join_errors};
+use libcni::runtime::{ContainerVariables, Runtime, lock_network};
+use libcni::sandbox::lock;
+use linux::Linux;
+use model::{LockMode, Owner};
+use serde_json::{Value, json};
+
+use crate::ingress::has_ingress;
+use crate::status::request_of_1_1_0;
+use crate::store;
+use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};
+
+/// What is removed, and what stays.
+#[derive(Debug, Clone, Default)]
+pub struct PruneOptions {
+    /// Also disconnect the containers that still exist.
+    pub all: bool,
+    /// Containers that stay in any case.
+    pub keep: Vec<Keep>,
+    /// Only report what would be removed.
+    pub dry_run: bool,
+}
+
+/// A container that stays connected in any case.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Keep {
+    container_id: String,
+    /// `None`: all interfaces of the container.
+    ifname: Option<String>,
+}
+
+impl Keep {
+    /// Parses `ID` or `ID:INTERFACE`. A container id has no colon.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (id, ifname) = text.split_once(':').map_or((text, None), |(id, ifname)| (id, Some(ifname)));
+        cni::validate_container_id(id)
+            .and_then(|()| ifname.map_or(Ok(()), cni::validate_ifname))
+            .map_err(|error| error.to_string())?;
+        Ok(Self { container_id: id.to_owned(), ifname: ifname.map(str::to_owned) })
+    }
+
+    fn matches(&self, container_id: &str, ifname: &str) -> bool {
+        self.container_id == container_id && self.ifname.as_ref().is_none_or(|name| name == ifname)
+    }
+}
+
+/// What was removed of one network, or would be removed (`--dry-run`).
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The name of the network.
+    pub network: String,
+    /// The disconnected attachments.
+    pub removed: Vec<Attachment>,
+    /// The attachments that stay.
+    pub kept: Vec<Attachment>,
+    /// Deleted links of the host, for a network without configuration.
+    pub links: Vec<String>,
+    /// The plugins whose GC was called.
+    pub called: Vec<String>,
+    /// What was not done, and why.
+    pub note: Option<String>,
+    /// Whether the network itself was removed.
+    pub is_network_removed: bool,
+}
+
+impl Report {
+    pub(crate) fn new(network: &str) -> Self {
+        Self { network: network.to_owned(), ..Self::default() }
+    }
+
+    /// This report, or an error if there are errors.
+    fn or_errors(self, errors: &[Error]) -> Result<Self, Error> {
+        if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
+    }
+
+    /// Whether the network has no attachments and no unused links.
+    pub fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.kept.is_empty() && self.links.is_empty()
+    }
+}
+
+/// The networks of `cnm network create` that no container uses.
+///
+/// # Errors
+/// If configurations or results cannot be read.
+pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let options = PruneOptions::default();
+    let Pruner { attachments, connected, .. } = Pruner::new(runtime, &options)?;
+    let existing = attachments.iter().filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
+    let mut used: BTreeSet<&String> = existing.map(|attachment| &attachment.network).collect();
+    used.extend(connected.iter().map(|endpoint| &endpoint.network));
+
+    let mut networks = store::networks(runtime)?;
+    // With `ingress`, this host serves the containers of others.
+    networks.retain(|network| {
+        network.metadata.origin == Origin::Cnm && !has_ingress(network) && !used.contains(&network.name)
+    });
+    Ok(networks)
+}
+
+/// Removes what deleted sandboxes have left in the network with this name or id.
+///
+/// # Errors
+/// If there is no such network, or something cannot be removed.
+pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Result<Report, Error> {
+    let name = store::network_name(runtime, argument);
+    cni::validate_network_name(&name)?;
+    Pruner::with_lock(runtime, options, &name, |pruner| match store::network(runtime, &name) {
+        Ok(network) => pruner.prune_network(&network),
+        Err(error) if error.code == Code::InvalidConfig => {
+            let report = pruner.prune_without_configuration(&name)?;
+            if report.is_empty() { Err(error) } else { Ok(report) }
+        }
+        Err(error) => Err(error),
+    })
+}
+
+/// Prunes all networks except `skipped`, also those whose configuration was deleted. Continues after a failure.
+///
+/// # Errors
+/// If the links of the host or the results cannot be read.
+pub fn prune_all(
+    runtime: &Runtime,
+    options: &PruneOptions,
+    skipped: &[NetworkConfig],
+) -> Result<Vec<Result<Report, Error>>, Error> {
+    let mut existing: BTreeSet<String> = lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
+    existing.extend(runtime.attachments()?.into_iter().map(|attachment| attachment.network));
+
+    let mut results = Vec::new();
+    for network in store::networks(runtime)? {
+        let exists = existing.remove(&network.name);
+        if (exists || !network.is_built_in()) && !skipped.contains(&network) {
+            results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
+        }
+    }
+    for name in existing {
+        let result = Pruner::with_lock(runtime, options, &name, |pruner| pruner.prune_without_configuration(&name));
+        if !result.as_ref().is_ok_and(Report::is_empty) {
+            results.push(result);
+        }
+    }
+    Ok(results)
+}
+
+/// Removes what belongs to deleted sandboxes.
+pub(crate) struct Pruner<'a> {
+    runtime: &'a Runtime,
+    options: &'a PruneOptions,
+    /// The saved attachments of all networks.
+    attachments: Vec<Attachment>,
+    /// Those that exist in the kernel. A runtime may have saved them elsewhere.
+    connected: Vec<Owner>,
+}
+
+impl<'a> Pruner<'a> {
+    /// Reads the attachments.
+    pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions) -> Result<Self, Error> {
+        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?)?;
+        Ok(Self { runtime, options, attachments: runtime.attachments()?, connected })
+    }
+
+    /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm` has connected
+    /// since the attachments were read.
+    fn with_lock(
+        runtime: &'a Runtime,
+        options: &'a PruneOptions,
+        network: &str,
+        prune: impl FnOnce(&Self) -> Result<Report, Error>,
+    ) -> Result<Report, Error> {
+        let _lock = lock_network(network, LockMode::Exclusive)?;
+        prune(&Self::new(runtime, options)?)
+    }
+
+    pub(crate) fn prune_network(&self, network: &NetworkConfig) -> Result<Report, Error> {
+        network.known_version()?;
+        let mut report = Report::new(&network.name);
+        let mut errors = self.detach_invalid(&mut report);
+        report.kept.extend(self.connected_elsewhere(&network.name));
+        if self.options.dry_run {
+            return report.or_errors(&errors);
+        }
+
+        let mut valid = self.valid_attachments(&report.kept);
+        if network.metadata.origin == Origin::Docker {
+            valid.extend(
+                recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
+            );
+        }
+
+        let mut notes = Vec::new();
+        for plugin in &network.plugins {
+            let kind = &plugin.kind;
+            // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins of cnm, but not those
+            // of others.
+            if network.disable_gc && self.runtime.keys_of(kind).is_none() {
+                notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
+                continue;
+            }
+            let Ok(Some(mut request)) = request_of_1_1_0(self.runtime, network, plugin) else {
+                notes.push(format!("{kind} has not cleaned up: that needs plugins for CNI 1.1.0"));
+                continue;
+            };
+            // The specification has the first key. libcni also sends the second one since 1.2.3.
+            request["cni.dev/valid-attachments"] = json!(valid);
+            request["cni.dev/attachments"] = json!(valid);
+            match self.runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
+                Ok(_) => report.called.push(kind.clone()),
+                Err(error) => errors.push(error),
+            }
+        }
+        report.note = Some(notes.join("\n  ")).filter(|notes| !notes.is_empty());
+        report.or_errors(&errors)
+    }
+
+    /// Prunes a network whose configuration was deleted: uses the configurations that are saved with the attachments, and deletes the
+    /// links that the network's endpoints shared.
+    pub(crate) fn prune_without_configuration(&self, name: &str) -> Result<Report, Error> {
+        let mut report = Report::new(name);
+        report.note = Some("its configuration was deleted".into());
+        let mut errors = self.detach_invalid(&mut report);
+        let mut host = Linux::open(None)?;
+        let links = if self.options.dry_run {
+            lifecycle::unused_links(&mut host, name)
+        } else {
+            lifecycle::delete_unused_links(&mut host, name)
+        };
+        match links {
+            Ok(links) => report.links = links.into_iter().map(|link| link.name).collect(),
+            Err(error) => errors.push(error),
+        }
+        report.or_errors(&errors)
+    }
+
+    /// Detaches the attachments of the network that are not valid. Adds all to the report, and returns the errors.
+    fn detach_invalid(&self, report: &mut Report) -> Vec<Error> {
+        let mut errors = Vec::new();
+        for attachment in attached_to(&self.attachments, &report.network.clone()) {
+            if self.is_valid(attachment) {
+                report.kept.push(attachment.clone());
+            } else if !self.options.dry_run
+                && let Err(error) = lock(&attachment.netns).and_then(|_lock| detach(self.runtime, attachment))
+            {
+                errors.push(error);
+            } else {
+                report.removed.push(attachment.clone());
+            }
+        }
+        errors
+    }
+
+    /// Whether an attachment is kept: its sandbox or its interface exists, or `--keep` names it.
+    fn is_valid(&self, attachment: &Attachment) -> bool {
+        let Attachment { container_id, ifname, .. } = attachment;
+        self.options.keep.iter().any(|keep| keep.matches(container_id, ifname))
+            || (!self.options.all
+                && (attachment.netns_state() != NetnsState::Deleted
+                    || self.connected.iter().any(|endpoint| is_of(attachment, endpoint))))
+    }
+
+    /// The attachments of a network that exist in the kernel, and are not saved where `cnm` reads them.
+    fn connected_elsewhere(&self, network: &str) -> impl Iterator<Item = Attachment> {
+        let of_network = self.connected.iter().filter(move |endpoint| endpoint.network == network && !self.options.all);
+        let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| is_of(attachment, endpoint));
+        of_network.filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| Attachment {
+            network: endpoint.network.clone(),
+            container_id: endpoint.container.clone(),
+            ifname: endpoint.ifname.clone(),
+            ..Attachment::default()
+        })
+    }
+
+    /// The value of `cni.dev/valid-attachments`.
+    ///
+    /// An attachment that `--keep` names may belong to a runtime that saves its results elsewhere. If its interface is not named, it
+    /// is probably `eth0`.
+    fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
+        let saved = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
+        let is_saved = |keep: &&Keep| saved.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
+        let others = self.options.keep.iter().filter(|keep| !is_saved(keep));
+        let others = others.map(|keep| (keep.container_id.as_str(), keep.ifname.as_deref().unwrap_or("eth0")));
+        saved.clone().chain(others).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
+    }
+}
+
+/// Whether an endpoint in the kernel is that of a saved attachment.
+fn is_of(attachment: &Attachment, endpoint: &Owner) -> bool {
+    let Owner { network, container, ifname } = endpoint;
+    (&attachment.network, &attachment.container_id, &attachment.ifname) == (network, container, ifname)
+}

@@ -1,0 +1,125 @@
+//! The settings for new networks, in `/etc/cni/cnm.toml`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+
+use cni::{Code, Error};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::misspelling::most_similar;
+use crate::new_network::{Driver, parse_driver};
+use crate::pool::{Pool, Pools};
+use crate::store::podman::DRIVERS;
+
+/// The file with the settings.
+pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
+/// For errors.
+const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
+                       default-network-opts.bridge.mtu = \"1400\"";
+
+/// The content of the file. The names are those of Docker's `daemon.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Settings {
+    /// Where new networks get their subnets from.
+    default_address_pools: Option<Vec<Pool>>,
+    /// The options of new networks, by the name of the driver.
+    default_network_opts: BTreeMap<String, BTreeMap<String, Value>>,
+}
+
+impl Settings {
+    /// Reads the file. There are no settings if it does not exist, or if only root may read it.
+    ///
+    /// # Errors
+    /// If the file cannot be read or is invalid.
+    pub fn read() -> Result<Self, Error> {
+        match fs::read_to_string(FILE) {
+            Ok(text) => Self::parse(&text).map_err(|error| error.context(FILE)),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+                Ok(Self::default())
+            }
+            Err(error) => Err(Error::new(Code::Io, format!("cannot read {FILE}: {error}"))),
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, Error> {
+        let settings: Self =
+            toml::from_str(text).map_err(|error| Error::config(error.to_string()).with_details(EXAMPLE))?;
+        for pool in settings.default_address_pools.iter().flatten() {
+            pool.check().map_err(|error| error.with_details(EXAMPLE))?;
+        }
+        Ok(settings)
+    }
+
+    /// The pools in the file, or the default ones.
+    pub(crate) fn pools(self) -> Pools {
+        self.default_address_pools.map(Pools).unwrap_or_default()
+    }
+
+    /// The options of `default-network-opts` for a driver.
+    ///
+    /// # Errors
+    /// If the file has options for a driver that does not exist. Networks would lack them without notice.
+    pub fn network_options(&self, driver: &str) -> Result<BTreeMap<String, String>, Error> {
+        self.default_network_opts.keys().try_for_each(|name| check_driver(name))?;
+        let options = self.default_network_opts.get(driver).into_iter().flatten();
+        Ok(options.flat_map(|(name, value)| flatten(name, value)).collect())
+    }
+}
+
+/// Checks a name in `default-network-opts`.
+fn check_driver(name: &str) -> Result<(), Error> {
+    let Err(expected) = parse_driver(name) else { return Ok(()) };
+    let advice = match DRIVERS.iter().find(|(of_podman, _)| *of_podman == name) {
+        Some((_, driver)) => format!("use {}: its options are also for podman's {name}", driver.name()),
+        None => most_similar(name, &Driver::ALL.map(Driver::name))
+            .map_or(expected, |other| format!("did you mean {other}?")),
+    };
+    Err(Error::config(format!("{FILE}: default-network-opts: there is no driver {name}")).with_details(advice))
+}
+
+/// The options in a value of the file. In TOML, a name with dots and without quotes is a table in a table. Docker has only texts; numbers and
+/// booleans are accepted, too.
+fn flatten(name: &str, value: &Value) -> Vec<(String, String)> {
+    match value {
+        Value::Object(table) => {
+            table.iter().flat_map(|(key, value)| flatten(&format!("{name}.{key}"), value)).collect()
+        }
+        Value::String(text) => vec![(name.to_owned(), text.clone())],
+        other => vec![(name.to_owned(), other.to_string())],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn network_options_are_texts_numbers_or_booleans() {
+        let settings = Settings::parse(
+            "[default-network-opts.bridge]\n\"com.docker.network.driver.mtu\" = 1400\nicc = false\nisolate = \"strict\"\n",
+        );
+        let options = settings.unwrap().network_options("bridge").unwrap();
+        let options: Vec<String> = options.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+        assert_eq!(options, ["com.docker.network.driver.mtu=1400", "icc=false", "isolate=strict"]);
+        assert!(Settings::parse("").unwrap().network_options("bridge").unwrap().is_empty());
+    }
+
+    #[test]
+    fn invalid_settings_are_errors_with_an_example() {
+        for (text, error) in [
+            ("default-address-pools = [{ base = \"10.1.0.0/16\", size = 12 }]", "size = 12 is not between"),
+            ("default-address-pools = [{ base = \"10.1.0.0/16\", size = 31 }]", "size = 31 is not between"),
+            ("default-address-pools = [{ base = \"x\", size = 24 }]", "TOML parse error"),
+            ("pools = []", "TOML parse error"),
+        ] {
+            let found = Settings::parse(text).unwrap_err();
+            assert!(
+                found.msg.starts_with(error) && found.details.contains("expected: default-address-pools"),
+                "{found}"
+            );
+        }
+    }
+}

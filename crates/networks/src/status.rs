@@ -1,0 +1,105 @@
+//! Whether sandboxes can be connected to a network now.
+
+use cni::{ALL_PROBLEMS, Code, Command, Error, Version};
+use libcni::configuration::{NetworkConfig, Plugin};
+use libcni::runtime::{ContainerVariables, Runtime};
+use serde_json::{Value, json};
+use system::process::is_root;
+
+use crate::host_addresses::check_host_addresses;
+use crate::new_network::options::name_option;
+use crate::privileges::require_root;
+use crate::refused_packets::check_forwarding;
+use crate::unknown_keys;
+
+/// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
+/// plugin exists and supports the network's version.
+///
+/// # Errors
+/// The first problem.
+pub fn status(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+    let has_status =
+        check_plugins(runtime, network).map_err(|error| name_option(error, &network.metadata.options, None))?;
+    check_forwarding(network)?;
+    check_host_addresses(network)?;
+    Ok(has_status)
+}
+
+/// Calls STATUS of the plugins. Returns `false` if one of them was not called, because it does not have STATUS, or without root.
+///
+/// # Errors
+/// The error of the first plugin that is not ready.
+pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+    unknown_keys::warn(runtime, network);
+    if network.known_version()? >= Version::V1_1_0 {
+        require_root()?;
+    }
+    let mut all_called = true;
+    for plugin in &network.plugins {
+        match request_of_1_1_0(runtime, network, plugin)? {
+            Some(mut request) if is_root() => {
+                request[ALL_PROBLEMS] = true.into();
+                runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
+            }
+            _ => all_called = false,
+        }
+    }
+    Ok(all_called)
+}
+
+/// The configuration for GC or STATUS, which CNI has since 1.1.0. If the network has a lower version, the plugin gets 1.1.0
+/// nevertheless. `None` if the plugin does not support that, or its IPAM plugin, which it calls.
+///
+/// # Errors
+/// If a plugin does not exist, or does not support the version of the network.
+pub(crate) fn request_of_1_1_0(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    plugin: &Plugin,
+) -> Result<Option<Value>, Error> {
+    let mut request = plugin.request(network);
+    let version = network.known_version()?;
+    if version < Version::V1_1_0 {
+        let ipam = plugin.ipam().and_then(|ipam| Some(ipam.text("type").ok()??.to_owned()));
+        for kind in [Some(plugin.kind.clone()), ipam].into_iter().flatten() {
+            let plugin = Plugin { kind, ..plugin.clone() };
+            if !supported_versions(runtime, network, &plugin, version)?.contains(&Version::V1_1_0) {
+                return Ok(None);
+            }
+        }
+        request["cniVersion"] = Version::V1_1_0.as_str().into();
+    }
+    Ok(Some(request))
+}
+
+/// Whether a plugin has refused a network's configuration. Other errors name what is missing on the host.
+pub(crate) fn is_invalid_configuration(error: &Error) -> bool {
+    matches!(error.code, Code::InvalidConfig | Code::Decoding | Code::UnsupportedField)
+}
+
+/// The CNI versions that a plugin supports.
+///
+/// # Errors
+/// If the plugin does not exist, or does not support the version of the network.
+fn supported_versions(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    plugin: &Plugin,
+    version: Version,
+) -> Result<Vec<Version>, Error> {
+    // libcni sends these values, because some plugins require them for every command.
+    let variables = ContainerVariables { netns: "dummy".into(), ifname: "dummy".into(), ..Default::default() };
+    let answer =
+        runtime.call(Command::Version.as_str(), plugin, &json!({"cniVersion": network.version}), &variables)?;
+    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+    let supported = answer["supportedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let supported: Vec<Version> = supported.filter_map(Version::from_text).collect();
+    if supported.contains(&version) {
+        return Ok(supported);
+    }
+
+    let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.kind);
+    let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
+    Err(Error::new(Code::IncompatibleVersion, msg)
+        .with_details(format!("change it to one of these: {}", names.join(", "))))
+}

@@ -1,0 +1,98 @@
+//! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of Docker's
+//! driver.
+
+pub(crate) mod conflist;
+pub mod docker;
+pub mod podman;
+
+use cni::Error;
+use libcni::cache::{Attachment, attached_to};
+use libcni::configuration::{Directory, NetworkConfig, PREDEFINED, find_network, read_directory};
+use libcni::id::SHORT_ID;
+use libcni::runtime::{Runtime, warn_of_invalid_files};
+
+use crate::misspelling::most_similar;
+
+/// What to do if a network does not exist.
+const LIST_ADVICE: &str = "`cnm network ls` lists all";
+
+/// All networks. Prints a warning for each file that cannot be used.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let content = read_networks(runtime)?;
+    warn_of_invalid_files(&content.invalid_files);
+    Ok(content.networks)
+}
+
+/// Reads the networks in `NETCONFPATH`, and those of podman 5 and Docker. Prints no warnings.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
+    let mut content = read_directory(&runtime.config_dir)?;
+    podman::add_networks(&mut content, &runtime.config_dir);
+    docker::add_networks(&mut content, &runtime.config_dir);
+    Ok(content)
+}
+
+/// The network with this name or id.
+///
+/// # Errors
+/// Code 7, with the most similar name.
+pub fn network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
+    network_or_advice(runtime, argument, LIST_ADVICE)
+}
+
+/// Like [`network`], for commands that use a network instead of cleaning up after it.
+///
+/// # Errors
+/// Code 7, with the most similar name, or else the command that creates the network.
+pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
+    if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
+        return network(runtime, argument);
+    }
+    network_or_advice(runtime, argument, &format!("{LIST_ADVICE}, `cnm network create {argument}` creates it"))
+}
+
+/// Finds a network. The error has `advice` if no network has a similar name.
+fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<NetworkConfig, Error> {
+    let networks = networks(runtime)?;
+    if let Some(network) = find(runtime, &networks, argument) {
+        return Ok(network.clone());
+    }
+
+    let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
+    let msg = format!("there is no network {argument} in {}", runtime.config_dir.display());
+    Err(Error::config(msg).with_details(match most_similar(argument, &names) {
+        Some(similar) => format!("did you mean {similar}? {LIST_ADVICE}"),
+        None => advice.to_owned(),
+    }))
+}
+
+/// The name of the network with this name or id. If there is none, the argument itself: its file may be deleted.
+pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
+    let networks = read_networks(runtime).unwrap_or_default().networks;
+    find(runtime, &networks, argument).map_or_else(|| argument.to_owned(), |network| network.name.clone())
+}
+
+/// Like [`network_name`], for a network that must have a file or a container.
+///
+/// # Errors
+/// Code 7, with the most similar name.
+pub fn used_network_name(runtime: &Runtime, argument: &str, attachments: &[Attachment]) -> Result<String, Error> {
+    let name = network_name(runtime, argument);
+    if attached_to(attachments, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
+}
+
+/// Finds a network by its name or a prefix of its id. A short prefix, like `cafe`, may be the name of a deleted network
+/// whose containers are still connected. Then it does not mean another network.
+fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
+    let network = find_network(networks, argument)?;
+    if network.name == argument || argument.len() >= SHORT_ID {
+        return Some(network);
+    }
+    let attachments = runtime.cache.read().unwrap_or_default().attachments;
+    attached_to(&attachments, argument).next().is_none().then_some(network)
+}

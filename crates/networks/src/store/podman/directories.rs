@@ -1,0 +1,34 @@
+//! The directories of podman and of its networks. Rootless podman has its own network, mount and user namespace.
+
+use std::env;
+use std::path::PathBuf;
+
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::is_rootless_podman;
+use system::process::is_root;
+
+/// Where podman with root privileges saves its networks.
+const NETWORKS: &str = "/etc/containers/networks";
+
+/// Where podman saves networks: those of the user, if it is not root, and those of root.
+pub(crate) fn networks_directories() -> Vec<PathBuf> {
+    let of_root = (!is_rootless_podman()).then(|| PathBuf::from(NETWORKS));
+    users_directory().into_iter().chain(of_root).collect()
+}
+
+/// Where rootless podman saves the user's networks. `None` for root.
+fn users_directory() -> Option<PathBuf> {
+    let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let data = variable("XDG_DATA_HOME").or_else(|| variable("HOME").map(|home| home.join(".local/share")))?;
+    (is_rootless_podman() || !is_root()).then(|| data.join("containers/storage/networks"))
+}
+
+/// Whether a network is one of rootless podman.
+pub fn is_of_user(network: &NetworkConfig) -> bool {
+    users_directory().is_some_and(|directory| network.file.starts_with(directory))
+}
+
+/// Whether this process reaches the containers of a network.
+pub fn is_here(network: &NetworkConfig) -> bool {
+    is_rootless_podman() == is_of_user(network)
+}

@@ -1,0 +1,62 @@
+//! The networks that podman has saved, so that `cnm` shows them, and can connect other sandboxes to them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cni::{Code, Error};
+use libcni::configuration::{Directory, NetworkConfig};
+use libcni::runtime::is_rootless_podman;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::directories::networks_directories;
+use super::network::{PodmanNetwork, configuration, find_driver};
+
+/// Adds podman's networks that have a driver of cnm, except those whose name is taken.
+pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
+    if is_rootless_podman() {
+        // Root's networks do not concern the user, so it is no problem if they may not read their directory.
+        directory.invalid_files.retain(|(file, _)| file != config_dir);
+    }
+    for (file, saved) in read_all() {
+        match saved.and_then(|saved| translate(&saved, &file, config_dir)) {
+            Ok(Some(network)) if directory.networks.iter().all(|other| other.name != network.name) => {
+                directory.networks.push(network);
+            }
+            Ok(_) => {}
+            Err(error) => directory.invalid_files.push((file, error.to_string())),
+        }
+    }
+}
+
+/// All networks of podman as JSON, with their files. Those with other drivers may have unknown fields.
+pub(crate) fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
+    let files = networks_directories().into_iter().flat_map(|directory| files(&directory));
+    files.map(|file| (file.clone(), read(&file))).collect()
+}
+
+/// The files of networks in a directory, sorted.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+    files.sort();
+    files
+}
+
+fn read(file: &Path) -> Result<Value, Error> {
+    let text = fs::read(file).map_err(|error| Error::new(Code::Io, error.to_string()))?;
+    serde_json::from_slice(&text).map_err(invalid)
+}
+
+fn invalid(error: serde_json::Error) -> Error {
+    Error::config(error.to_string())
+}
+
+/// Translates a network to a CNI configuration. `None` if it has another driver.
+fn translate(saved: &Value, file: &Path, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
+    let Some(driver) = saved["driver"].as_str().and_then(find_driver) else { return Ok(None) };
+    let conflist = configuration(driver, &PodmanNetwork::deserialize(saved).map_err(invalid)?)?.to_string();
+    let network = NetworkConfig::from_saved(conflist.as_bytes(), config_dir)?;
+    Ok(Some(NetworkConfig { file: file.to_owned(), ..network }))
+}

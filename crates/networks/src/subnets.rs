@@ -1,0 +1,90 @@
+//! Finds the subnets that networks and the host use, so that a new network gets a free one.
+
+use std::fs;
+use std::path::Path;
+
+use cni::Error;
+use ipnet::IpNet;
+use libcni::configuration::{NetworkConfig, read_directory};
+use libcni::id::short_id;
+use linux::Linux;
+use model::{Kernel, Netns};
+
+use crate::store::docker::{self, DockerNetwork};
+use crate::store::podman;
+
+/// Routes with a shorter prefix are ignored: they are default routes, or replace one, like the route to 0.0.0.0/1 of a VPN.
+const MIN_ROUTE_PREFIX: u8 = 4;
+
+/// A subnet that is used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsedSubnet {
+    /// Its first address and prefix length.
+    pub subnet: IpNet,
+    /// What uses it, for messages: `subnet 10.7.0.0/24 of network web`.
+    pub user: String,
+}
+
+/// The first used subnet that overlaps `subnet`.
+pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a UsedSubnet> {
+    used.iter().find(|other| other.subnet.contains(subnet) || subnet.contains(&other.subnet))
+}
+
+/// The subnets of all networks: `networks`, those of nerdctl in directories of `directory`, and those of podman if it uses netavark.
+pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
+    let mut used = Vec::new();
+    for network in networks.iter().chain(&in_directories(directory)) {
+        for subnet in network.ip_subnets() {
+            used.push(UsedSubnet { subnet, user: format!("subnet {subnet} of network {}", network.name) });
+        }
+    }
+
+    for (_, network) in podman::read_all() {
+        // podman ignores invalid files, too.
+        let Ok(network) = network else { continue };
+        let name = network["name"].as_str().unwrap_or_default();
+        let subnets = network["subnets"].as_array().into_iter().flatten().filter_map(|entry| entry["subnet"].as_str());
+        for subnet in subnets.filter_map(|subnet| subnet.parse::<IpNet>().ok()) {
+            used.push(UsedSubnet { subnet, user: format!("subnet {subnet} of podman's network {name}") });
+        }
+    }
+
+    for (_, network) in docker::read_all() {
+        // Those with a name are among `networks`.
+        let Some(DockerNetwork { id, subnets, .. }) = network.ok().filter(|network| network.name.is_none()) else {
+            continue;
+        };
+        let user = |subnet| format!("subnet {subnet} of Docker's network {}", short_id(&id));
+        used.extend(subnets.into_iter().map(|subnet| UsedSubnet { subnet, user: user(subnet) }));
+    }
+    used
+}
+
+/// The networks in the directories of a directory. nerdctl has a directory for each namespace of containerd.
+fn in_directories(directory: &Path) -> Vec<NetworkConfig> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    let directories = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
+    directories.filter_map(|directory| read_directory(&directory).ok()).flat_map(|content| content.networks).collect()
+}
+
+/// The subnets of the host's addresses and routes.
+///
+/// # Errors
+/// If the kernel does not list them.
+pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
+    let mut host = Linux::open(None)?;
+    let addresses = host.all_addresses(Netns::Host)?;
+    let mut used = Vec::new();
+    // The ports of a bridge have neither addresses nor routes.
+    for link in host.links(Netns::Host, 0)?.into_iter().filter(|link| link.master == 0) {
+        for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
+            used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });
+        }
+        for route in host.routes(Netns::Host, link.index)? {
+            if route.dst.prefix_len() >= MIN_ROUTE_PREFIX {
+                used.push(UsedSubnet { subnet: route.dst, user: format!("route to {} by {}", route.dst, link.name) });
+            }
+        }
+    }
+    Ok(used)
+}

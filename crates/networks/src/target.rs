@@ -1,0 +1,174 @@
+//! Finds the network, the sandbox and the attachment that the user names.
+
+use std::path::Path;
+
+use cni::{Code, Error};
+use libcni::cache::{Attachment, Object};
+use libcni::container;
+use libcni::runtime::Runtime;
+use libcni::sandbox::{Sandbox, short_name};
+
+use crate::store;
+
+/// The interface that is used if the command line names none.
+pub(crate) const DEFAULT_IFNAME: &str = "eth0";
+
+/// How the user names an attachment.
+#[derive(Debug, Clone, Default)]
+pub struct Selector {
+    /// Name or id of the network.
+    pub network: String,
+    /// Name or id of a container, or name or path of a network namespace.
+    pub sandbox: String,
+    /// The interface in the sandbox.
+    pub ifname: Option<String>,
+    /// The keys and values of `CNI_ARGS`.
+    pub args: Option<Vec<(String, String)>>,
+    /// The values for the plugins' capabilities.
+    pub capabilities: Option<Object>,
+    /// The container id for the plugins.
+    pub id: Option<String>,
+}
+
+/// A selector, and what it names.
+pub(crate) struct Target<'a> {
+    pub selector: &'a Selector,
+    /// The name of the network.
+    pub network: String,
+    pub sandbox: Sandbox,
+    pub container_id: String,
+    /// The name of the sandbox or container. `None` if the command line has a path.
+    pub container_name: Option<String>,
+    /// An interface of the container, if it was found in libcni's results.
+    container_ifname: Option<String>,
+}
+
+impl<'a> Target<'a> {
+    /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file names.
+    ///
+    /// # Errors
+    /// If a name is not valid.
+    pub(crate) fn new(runtime: &Runtime, selector: &'a Selector) -> Result<Self, Error> {
+        let network = store::network_name(runtime, &selector.network);
+        let argument = &selector.sandbox;
+        let mut sandbox = Sandbox::from_argument(argument)?;
+        let (mut container_id, mut container_ifname) = (sandbox.container_id(), None);
+        let mut container_name = Some(short_name(argument)).filter(|name| !name.contains('/')).map(str::to_owned);
+        if !argument.contains('/')
+            && !Path::new(&sandbox.path).exists()
+            && let Some(container) = container::find(&runtime.attachments()?, argument)?
+        {
+            sandbox.path.clone_from(&container.netns);
+            container_id.clone_from(&container.container_id);
+            container_ifname = Some(container.ifname.clone());
+            container_name = container::name(container).map(str::to_owned).or(container_name);
+        }
+
+        let container_id = selector.id.clone().unwrap_or(container_id);
+        cni::validate_network_name(&network)?;
+        cni::validate_container_id(&container_id)?;
+        selector.ifname.as_deref().map_or(Ok(()), cni::validate_ifname)?;
+        Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
+    }
+
+    /// Checks that the container still runs, by its interface. The saved path of its network namespace may contain the id of a process
+    /// that has ended, and that now belongs to another process.
+    ///
+    /// # Errors
+    /// Code 3 if the namespace does not have the container's interface.
+    pub(crate) fn check_container(&self) -> Result<(), Error> {
+        match &self.container_ifname {
+            Some(ifname) if !self.sandbox.has_interface(ifname)? => {
+                let (name, path) = (&self.selector.sandbox, &self.sandbox.path);
+                Err(Error::new(
+                    Code::UnknownContainer,
+                    format!("container {name} does not run: {path} has no {ifname}"),
+                )
+                .with_details("`cnm prune` removes what is left of deleted containers"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates an attachment from the command line, without configuration and result.
+    pub(crate) fn attachment(&self, ifname: &str) -> Attachment {
+        Attachment {
+            network: self.network.clone(),
+            container_id: self.container_id.clone(),
+            ifname: ifname.to_owned(),
+            netns: self.sandbox.path.clone(),
+            args: self.selector.args.clone().unwrap_or_default(),
+            capabilities: self.selector.capabilities.clone().unwrap_or_default(),
+            ..Attachment::default()
+        }
+    }
+
+    /// Finds the attachments of this sandbox to the network: by its container id, or by its path if another runtime has attached it.
+    pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
+        let is_here = |attachment: &&Attachment| {
+            attachment.network == self.network
+                && (attachment.container_id == self.container_id
+                    || (self.selector.id.is_none() && self.sandbox.is_at(&attachment.netns)))
+        };
+        let mut selected: Vec<&Attachment> = attachments.iter().filter(is_here).collect();
+        selected.sort_by_key(|attachment| attachment.container_id != self.container_id);
+        selected
+    }
+
+    /// Finds the attachment of an interface of this sandbox to any network. An attachment to the network of the command comes first.
+    pub(crate) fn find_by_interface<'b>(&self, attachments: &'b [Attachment], ifname: &str) -> Option<&'b Attachment> {
+        let is_here = |other: &&Attachment| {
+            other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
+        };
+        attachments.iter().filter(is_here).min_by_key(|other| other.network != self.network)
+    }
+
+    /// Finds the saved attachment that the command line means. `command` is for the error message.
+    ///
+    /// # Errors
+    /// Code 3 if the sandbox is connected to the network only by other interfaces, or by several and the command line names none.
+    /// DEL of the wrong interface could remove parts of the others, because some plugins use only the container id.
+    pub(crate) fn find_attachment(
+        &self,
+        attachments: &[Attachment],
+        command: &str,
+    ) -> Result<Option<Attachment>, Error> {
+        let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
+        let saved = self.find_attachments(attachments);
+        let wanted = saved.iter().position(|attachment| match ifname {
+            Some(ifname) => attachment.ifname == *ifname,
+            None => saved.iter().all(|other| other.ifname == attachment.ifname),
+        });
+        let Some(wanted) = wanted else {
+            let Some(Attachment { ifname: other, .. }) = saved.first() else { return Ok(None) };
+            let network = &self.network;
+            let id = id.as_ref().map_or_else(String::new, |id| format!(" --id {id}"));
+            let msg = match ifname {
+                Some(ifname) => self.not_connected(ifname),
+                None => Error::new(
+                    Code::UnknownContainer,
+                    format!("{sandbox} is connected to network {network} by several interfaces"),
+                ),
+            };
+            let names: Vec<&str> = saved.iter().map(|attachment| attachment.ifname.as_str()).collect();
+            return Err(msg.with_details(format!(
+                "it is connected with {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
+                names.join(", ")
+            )));
+        };
+
+        let mut attachment = saved[wanted].clone();
+        attachment.args = args.clone().unwrap_or(attachment.args);
+        attachment.capabilities = capabilities.clone().unwrap_or(attachment.capabilities);
+        if attachment.netns.is_empty() {
+            attachment.netns.clone_from(&self.sandbox.path);
+        }
+        Ok(Some(attachment))
+    }
+
+    /// The error if the sandbox is not connected to the network.
+    pub(crate) fn not_connected(&self, ifname: &str) -> Error {
+        let msg = format!("{ifname} of {} is not connected to network {}", self.selector.sandbox, self.network);
+        Error::new(Code::UnknownContainer, msg)
+    }
+}

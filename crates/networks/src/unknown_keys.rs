@@ -1,0 +1,41 @@
+//! Warnings about unknown keys in a configuration. Plugins have to ignore such keys, so a misspelt key has no effect and causes no
+//! error.
+
+use cni::COMMON_KEYS;
+use cni::json::{Node, same_key};
+
+use crate::misspelling::most_similar;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+
+/// Prints a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
+pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
+    for plugin in &network.plugins {
+        let keys = runtime.keys_of(&plugin.kind);
+        if let Some(keys) = &keys {
+            warn_of_plugin(&plugin.kind, &Node::root(&plugin.conf), keys);
+        }
+        if let Some(ipam) = plugin.ipam()
+            && let Ok(Some(kind)) = ipam.text("type")
+            && let Some(mut ipam_keys) = runtime.keys_of(kind)
+        {
+            let read_by_plugin = keys.iter().flatten().filter_map(|key| key.strip_prefix("ipam."));
+            ipam_keys.extend(read_by_plugin.map(str::to_owned));
+            warn_of_plugin(kind, &ipam, &ipam_keys);
+        }
+    }
+}
+
+/// Prints a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all plugins.
+fn warn_of_plugin(kind: &str, conf: &Node<'_>, keys: &[String]) {
+    let known: Vec<&str> = keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).collect();
+    let mut unknown: Vec<&str> = conf.entries().unwrap_or_default().into_iter().map(|(key, _)| key).collect();
+    unknown.retain(|key| !known.iter().any(|known| same_key(key, known)));
+    unknown.sort_unstable();
+    for key in unknown {
+        match most_similar(key, &known) {
+            Some(known) => eprintln!("warning: {kind}: unknown key {key:?}; did you mean {known:?}?"),
+            None => eprintln!("warning: {kind}: unknown key {key:?}"),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Replaces, deletes and lists files.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+
+/// Who can read a new file, and the directories that are created for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Only the owner.
+    Private,
+    /// All users.
+    Public,
+}
+
+/// Whether a new file must survive a power failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// The file may be missing or empty after a power failure. For files that describe running containers.
+    Volatile,
+    /// The file and its name are on the disk when [`replace`] returns.
+    Synced,
+}
+
+/// Creates or replaces a file atomically, so that readers never see a part of it. Creates missing directories.
+///
+/// The content is written to `temporary` first, which must be on the same file system. No other process may use that
+/// path at the same time.
+///
+/// # Errors
+/// If the file cannot be written. Then an existing file is unchanged.
+pub fn replace(
+    path: &Path,
+    temporary: &Path,
+    content: &[u8],
+    access: Access,
+    durability: Durability,
+) -> io::Result<()> {
+    let mut written = write_then_rename(path, temporary, content, access, durability);
+    if written.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        written = create_directory(parent(path), access, durability)
+            .and_then(|()| write_then_rename(path, temporary, content, access, durability));
+    }
+
+    if written.is_err() {
+        // Ignore a second error: the first one is more useful.
+        let _ = fs::remove_file(temporary);
+    }
+    written
+}
+
+fn write_then_rename(
+    path: &Path,
+    temporary: &Path,
+    content: &[u8],
+    access: Access,
+    durability: Durability,
+) -> io::Result<()> {
+    let mode = if access == Access::Private { 0o600 } else { 0o666 };
+    let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(temporary)?;
+    file.write_all(content)?;
+    if durability == Durability::Volatile {
+        return fs::rename(temporary, path);
+    }
+
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    File::open(parent(path))?.sync_all()
+}
+
+/// Creates a directory and its parents.
+///
+/// # Errors
+/// If it cannot be created.
+pub fn create_directory(path: &Path, access: Access, durability: Durability) -> io::Result<()> {
+    let mode = if access == Access::Private { 0o700 } else { 0o777 };
+    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    if durability == Durability::Synced {
+        path.ancestors().try_for_each(|directory| File::open(parent(directory))?.sync_all())?;
+    }
+    Ok(())
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Deletes a file. It is no error if the file does not exist.
+///
+/// # Errors
+/// If it cannot be deleted.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
+        removed => removed,
+    }
+}
+
+/// The names of all files in a directory, sorted. Empty if the directory does not exist. Names that are not UTF-8 are
+/// skipped.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        names.extend(entry?.file_name().into_string());
+    }
+    names.sort();
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn replace_creates_the_directory_and_leaves_no_temporary_file() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, temporary) = (root.path().join("a/b/file"), root.path().join("a/new"));
+        for (content, durability) in [("first, longer", Durability::Synced), ("second", Durability::Volatile)] {
+            replace(&path, &temporary, content.as_bytes(), Access::Private, durability).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), content);
+        }
+        assert_eq!(file_names(&root.path().join("a")).unwrap(), ["b"]);
+        assert_eq!([&*path, parent(&path)].map(|path| path.metadata().unwrap().mode() & 0o777), [0o600, 0o700]);
+    }
+
+    #[test]
+    fn a_failed_replace_leaves_no_temporary_file() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("directory");
+        fs::create_dir(&path).unwrap();
+        replace(&path, &root.path().join("new"), b"x", Access::Public, Durability::Synced).unwrap_err();
+        assert_eq!(file_names(root.path()).unwrap(), ["directory"]);
+    }
+}

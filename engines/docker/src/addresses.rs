@@ -1,0 +1,191 @@
+//! The calls of the IPAM driver. A host assigns addresses of its host subnet, like `vxlan-overlay`.
+//!
+//! Docker asks for an address before the container has a network namespace. Until `Join`, the address is reserved for a placeholder,
+//! and also between `DeleteEndpoint` and `ReleaseAddress`. In between, it belongs to the container, as with every CNI plugin.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+
+use cni::json::{Json, Node};
+use cni::{Code, Command, Error, Plugin, Request};
+use host_local::HostLocal;
+use ipnet::IpNet;
+use libcni::cache::NetnsState;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::{Runtime, lock_network};
+use model::interface::first_address;
+use model::{Driver, LockMode};
+use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
+use serde_json::{Value, json};
+use vxlan_overlay::Overlay;
+
+use crate::api;
+use crate::clean_up::{disconnect, find_saved, is_endpoint};
+use crate::messages::{AddressRequest, DRIVER, PoolRequest};
+use crate::network::{command, complete, with_subnet};
+
+/// A subnet for the error if the user has chosen none.
+const IPV6_EXAMPLE: &str = "fd00:94::/64";
+
+/// `RequestPool`: accepts the subnet of a new network. `CreateNetwork` checks it.
+///
+/// # Errors
+/// Without a subnet. The error has the complete command.
+pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<Value, Error> {
+    let Some(subnet) = request.pool else {
+        let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
+        let examples: Vec<IpNet> = IPV6_EXAMPLE.parse().into_iter().filter(|_| request.v6).collect();
+        let command = command(runtime, &examples, false, &BTreeMap::new());
+        return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
+            .with_details(format!("for example: {command}")));
+    };
+    Ok(json!({"PoolID": subnet, "Pool": subnet}))
+}
+
+/// `RequestAddress`: reserves an address for a container.
+///
+/// # Errors
+/// If no address is free, or another container has the requested one.
+pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
+    let AddressRequest { subnet, address: requested, ref options } = *request;
+    if options.get("RequestAddressType").is_some_and(|kind| kind == "com.docker.network.gateway") {
+        if let Some(requested) = requested {
+            return Err(Error::config(format!("gateway {requested}: an overlay has no common gateway"))
+                .with_details("leave out --gateway: each host is the gateway of its containers"));
+        }
+        // Docker before version 28 always asks. It does not use the address.
+        let gateway = first_address(subnet).unwrap_or(subnet.network());
+        return Ok(json!({"Address": with_prefix(gateway, subnet)}));
+    }
+
+    let Some(network) = with_subnet(subnet) else {
+        let Some(requested) = requested else {
+            return Err(Error::config(format!(
+                "the IPAM driver {DRIVER} works only with the network driver of this name"
+            ))
+            .with_details(format!(
+                "remove the network, and use: {}",
+                command(runtime, &[subnet], false, &BTreeMap::new())
+            )));
+        };
+        // Docker asks before it creates the network.
+        return Err(Error::config(format!("--aux-address {requested} is not supported"))
+            .with_details("leave it out, or use an --ip-range without this address"));
+    };
+
+    let network = complete(runtime, network)?;
+    requested.map_or(Ok(()), |address| disconnect_earlier_holder(runtime, &network, address))?;
+    let _lock = lock_network(&network.name, LockMode::Exclusive)?;
+    // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the second one.
+    requested.map_or(Ok(()), |address| release_placeholder(runtime, &network, address))?;
+
+    let reservation = reservation(runtime, &network, requested)?;
+    let overlay: Overlay = plugin::read_driver(&reservation)?;
+    let ipam =
+        overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
+    let result = HostLocal.add(&reservation.with_ipam(only_subnet(ipam, subnet)?))?;
+    let address = result.ips.first().map(|ip| ip.address.addr());
+    let address = address.ok_or_else(|| Error::internal(format!("host-local has no address of {subnet}")))?;
+    Ok(json!({"Address": with_prefix(address, subnet)}))
+}
+
+/// Disconnects the endpoint that has a requested address, if its container has ended while the driver did not answer.
+///
+/// # Errors
+/// If another container of Docker has the address.
+fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
+    let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
+    let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
+    // Ask only if necessary: while Docker starts, it does not answer.
+    if holder.netns_state() != NetnsState::Deleted {
+        let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
+        if let Some(name) = info.container_name(&holder.container_id) {
+            return Err(Error::config(format!("{address} belongs to the container {name}"))
+                .with_details("stop that container first, or request another address"));
+        }
+    }
+    disconnect(runtime, network, &holder)
+}
+
+/// `ReleaseAddress`: releases an address, which no container has any more.
+///
+/// # Errors
+/// If the reservation cannot be deleted.
+pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
+    // Before the first container, Docker releases only the gateway.
+    if let Some(network) = with_subnet(request.subnet).filter(|network| network.name.is_some())
+        && let Some(address) = request.address
+    {
+        let network = complete(runtime, network)?;
+        let _lock = lock_network(&network.name, LockMode::Exclusive)?;
+        release_placeholder(runtime, &network, address)?;
+    }
+    Ok(json!({}))
+}
+
+/// Releases an address for the container that gets it. The caller has the network's lock, so that no other container can take it.
+///
+/// # Errors
+/// If the reservation cannot be deleted.
+pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
+    match host_local::find_container(&network.name, address)? {
+        Some(holder) if holder.starts_with(PLACEHOLDER) => {
+            HostLocal.del(&Request { container_id: holder, ..reservation(runtime, network, None)? })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Reserves an address again, until Docker releases it. The caller has the network's lock.
+///
+/// # Errors
+/// If another container has the address.
+pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
+    let Some(subnet) = network.ip_subnets().into_iter().find(|subnet| subnet.contains(&address)) else { return Ok(()) };
+    // host-local refuses the address of the gateway, which is the first one by default.
+    let gateway = subnet.hosts().rfind(|other| *other != address);
+    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
+    let request = reservation(runtime, network, Some(address))?;
+    HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
+}
+
+/// The request of a new placeholder.
+fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpAddr>) -> Result<Request, Error> {
+    let mut conf = network.plugins[0].request(network);
+    if let Some(address) = requested {
+        conf["runtimeConfig"] = json!({"ips": [address]});
+    }
+    let number = fs::read_to_string("/proc/sys/kernel/random/uuid")
+        .map_err(|error| Error::new(Code::Io, format!("cannot read a random number: {error}")))?;
+    let stdin = conf.to_string().into_bytes();
+    Ok(Request {
+        command: Command::Add,
+        container_id: format!("{PLACEHOLDER}{}", number.trim()),
+        netns: None,
+        ifname: PLACEHOLDER_IFNAME.into(),
+        args: String::new(),
+        path: runtime.path.clone(),
+        netns_override: false,
+        conf: Json::parse(&stdin)?,
+        stdin,
+        network: network.name.clone(),
+        version: network.known_version()?,
+    })
+}
+
+/// Leaves only the ranges of one subnet: Docker asks for IPv4 and IPv6 addresses separately.
+fn only_subnet(mut ipam: Json, subnet: IpNet) -> Result<Json, Error> {
+    let is_of_subnet = |set: &Node<'_>| {
+        let ranges = set.as_list().unwrap_or_default();
+        ranges.iter().any(|range| range.cidr("subnet").is_ok_and(|other| other == Some(subnet)))
+    };
+    let sets = Node::root(&ipam).list("ranges")?;
+    let sets = sets.iter().filter(|set| is_of_subnet(set)).map(|set| set.value().clone()).collect();
+    ipam.set("ranges", Json::Array(sets));
+    Ok(ipam)
+}
+
+fn with_prefix(address: IpAddr, subnet: IpNet) -> String {
+    format!("{address}/{}", subnet.prefix_len())
+}

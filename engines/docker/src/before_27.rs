@@ -1,0 +1,107 @@
+//! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after `Join`, and then takes
+//! an interface from the host.
+//!
+//! The plugins connect a temporary namespace. Then the interface is moved to the host, and Docker moves it to the container, where it
+//! restores name and addresses. `container::describe` restores the rest.
+
+use std::io;
+use std::path::Path;
+
+use cni::{Code, Error};
+use libcni::cache::{Attachment, Object};
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use libcni::sandbox::Sandbox;
+use linux::named_netns;
+use model::{Kernel, LinkName, Netns};
+use networks::attach::Connector;
+use serde_json::{Value, json};
+
+/// The number that Docker appends to the prefix of an interface's name, because no other interface has the prefix.
+const NUMBER: char = '0';
+
+/// The first name that no other endpoint has in the same namespace. Docker chooses the number at the end, so the prefixes must differ.
+pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
+    let mut name = format!("cnm{NUMBER}");
+    let mut index = 0;
+    while attachments.iter().any(|other| other.netns == netns && other.ifname == name) {
+        index += 1;
+        name = format!("cnm{index}{NUMBER}");
+    }
+    name
+}
+
+/// Connects a temporary namespace, and saves the attachment with the later one. Returns the answer to `Join`.
+///
+/// # Errors
+/// Any failure. Then everything that was done is undone.
+pub(crate) fn connect(
+    runtime: &Runtime,
+    connector: &Connector<'_>,
+    network: &NetworkConfig,
+    attachment: &Attachment,
+) -> Result<Value, Error> {
+    let Attachment { container_id, ifname, .. } = attachment;
+    let prefix = ifname.strip_suffix(NUMBER).ok_or_else(|| {
+        Error::config(format!("the interface cannot have the name {ifname}"))
+            .with_details("with this version of Docker, the name must end with 0")
+    })?;
+
+    let name = temporary_name(container_id);
+    let temporary = Attachment { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..attachment.clone() };
+    // If the process is killed, the temporary namespace is found by this file.
+    runtime.cache.write(&temporary)?;
+    named_netns::create(&name)
+        .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot create {name}: {error}")))?;
+
+    let connected = connector.connect(network, &temporary, |result| {
+        move_to_host(&temporary, &name)?;
+        remove_temporary(container_id)?;
+        let result = with_sandbox(result, &temporary.netns, &attachment.netns);
+        runtime.cache.write(&Attachment { result: Some(result), ..attachment.clone() })
+    });
+    connected.and(remove_temporary(container_id))?;
+    Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
+}
+
+/// Replaces the path of a network namespace in a result.
+fn with_sandbox(mut result: Object, old: &str, new: &str) -> Object {
+    for interface in result.get_mut("interfaces").and_then(Value::as_array_mut).into_iter().flatten() {
+        if interface["sandbox"] == old {
+            interface["sandbox"] = json!(new);
+        }
+    }
+    result
+}
+
+/// The name of an endpoint's temporary namespace, and of its interface while it is on the host.
+fn temporary_name(endpoint: &str) -> String {
+    format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
+}
+
+/// Whether an attachment is still in its temporary namespace. If `Join` does not run, it was killed.
+pub(crate) fn is_unfinished(attachment: &Attachment) -> bool {
+    Path::new(&attachment.netns) == named_netns::path(&temporary_name(&attachment.container_id))
+}
+
+/// Removes the temporary namespace of an endpoint, if it exists.
+///
+/// # Errors
+/// If it cannot be removed.
+pub(crate) fn remove_temporary(endpoint: &str) -> Result<(), Error> {
+    let name = temporary_name(endpoint);
+    match named_netns::remove(&name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Error::new(Code::InvalidNetns, format!("cannot remove the network namespace {name}: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Moves the interface of an attachment to the host, where it gets a new name.
+fn move_to_host(attachment: &Attachment, name: &str) -> Result<(), Error> {
+    let mut kernel = Sandbox::at(&attachment.netns).open()?;
+    let link = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?;
+    let link = link.ok_or_else(|| Error::internal(format!("the plugins have not created {}", attachment.ifname)))?;
+    Ok(kernel.move_link(Netns::Sandbox, link.index, name)?)
+}

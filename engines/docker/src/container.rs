@@ -1,0 +1,151 @@
+//! What Docker reports of a container only after it has started: its id, names and published ports.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cni::Error;
+use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::container::{ENGINE_ID, POD_NAME};
+use libcni::metadata::Origin;
+use libcni::plugin_chain::{PluginChain, network_of};
+use libcni::runtime::{Runtime, lock_network};
+use libcni::sandbox::lock;
+use model::LockMode;
+use networks::store::{self, docker::DOCKERS_PORTS};
+use serde_json::{Value, json};
+
+use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
+use crate::clean_up::{disconnect_forgotten, is_endpoint};
+use crate::endpoint;
+use crate::messages::EndpointRequest;
+
+/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its names. With
+/// `ingress`, this also publishes its ports on all hosts.
+///
+/// # Errors
+/// If Docker does not answer, or a name or port cannot be added.
+pub(crate) fn describe_joined(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
+    let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
+    follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT)
+}
+
+/// Which containers [`catch_up`] describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Containers {
+    /// Those that have just started.
+    New,
+    /// All: Docker does not report the driver when it renames attachment.
+    All,
+}
+
+/// Describes the containers of Docker's networks, for commands that compare them with their description. Errors are only printed: Docker
+/// may be stopped while its containers run.
+pub fn catch_up(runtime: &Runtime, containers: Containers) {
+    let is_selected =
+        |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
+    for network in
+        store::networks(runtime).unwrap_or_default().iter().filter(|network| network.metadata.origin == Origin::Docker)
+    {
+        if let Err(error) = follow_docker(runtime, network, is_selected, api::TIMEOUT) {
+            eprintln!("warning: network {}: {error}", network.name);
+        }
+    }
+}
+
+/// Describes the selected containers of a network, and disconnects those that Docker has forgotten.
+fn follow_docker(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    is_selected: impl Fn(&Attachment) -> bool,
+    timeout: Duration,
+) -> Result<(), Error> {
+    let attachments = runtime.attachments()?;
+    let selected = attached_to(&attachments, &network.name)
+        .filter(|attachment| is_selected(attachment) && is_endpoint(network, attachment));
+    let selected: Vec<&Attachment> = selected.collect();
+    if selected.is_empty() {
+        return Ok(());
+    }
+
+    let Some(info) = api::network(&network.metadata.id, timeout)? else { return Ok(()) };
+    // First, because a forgotten one may have the same ports.
+    let disconnected = disconnect_forgotten(runtime, network, &attachments, &info);
+    selected.into_iter().try_for_each(|attachment| describe(runtime, attachment, &info, timeout)).and(disconnected)
+}
+
+fn describe(runtime: &Runtime, listed: &Attachment, network: &NetworkInfo, timeout: Duration) -> Result<(), Error> {
+    let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
+    let Some(container) = api::container(name, timeout)? else { return Ok(()) };
+    match apply_description(runtime, listed, &container) {
+        // The interface of a container that ends at once may be gone already.
+        Err(_) if !api::container(name, timeout)?.is_some_and(|container| container.state.running) => Ok(()),
+        applied => applied,
+    }
+}
+
+/// Gives the plugins what is new in Docker's description of a container.
+fn apply_description(runtime: &Runtime, listed: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
+    // `DeleteEndpoint` waits for it, also if the container's network namespace is deleted already.
+    let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
+    // It may have been disconnected meanwhile.
+    let Some(before) = runtime.cache.read_again(listed) else { return Ok(()) };
+    let mut attachment = before.clone();
+    add_description(&mut attachment, container);
+    if attachment == before {
+        return Ok(());
+    }
+
+    let repaired = PluginChain::new(runtime, &network_of(runtime, &attachment)?, &attachment)?.repair();
+    // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.
+    runtime.cache.write(&attachment).and(repaired.map(drop))
+}
+
+/// Adds the id, names and ports to the settings for the plugins. `container` is the answer of Docker's API.
+pub(crate) fn add_description(attachment: &mut Attachment, container: &ContainerInfo) {
+    let name = container.name.trim_start_matches('/');
+    attachment.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
+        .map(|(key, value)| (key.into(), value.into()))
+        .into();
+
+    let settings = &container.network_settings;
+    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
+    let names: Vec<&String> =
+        endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
+    let (shared, local): (Vec<_>, Vec<_>) = ports(&settings.ports).into_iter().partition(works_on_all_hosts);
+
+    let capabilities = &mut attachment.capabilities;
+    capabilities.remove(STARTING_UNTIL);
+    capabilities.insert("aliases".into(), json!({&attachment.network: names}));
+    capabilities.insert("portMappings".into(), shared.into());
+    capabilities.insert(DOCKERS_PORTS.into(), local.into());
+}
+
+/// Whether all hosts can publish a port. A UDP server would answer by Docker's interface, which has the default route.
+fn works_on_all_hosts(mapping: &Value) -> bool {
+    mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
+}
+
+/// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of `portMappings`.
+fn ports(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
+    let mut mappings = Vec::new();
+    for (port, bindings) in published {
+        let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+        for PortBinding { host_ip: address, host_port } in bindings {
+            let is_at =
+                |address: &str| bindings.iter().any(|other| other.host_ip == address && other.host_port == *host_port);
+            let (Ok(container_port), Ok(host_port)) = (number.parse::<u16>(), host_port.parse::<u16>()) else {
+                continue;
+            };
+            let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": protocol});
+            // Docker lists a port without an address twice, for IPv4 and for IPv6.
+            match address.as_str() {
+                "::" if is_at("0.0.0.0") => continue,
+                "0.0.0.0" if is_at("::") => {}
+                _ => mapping["hostIP"] = json!(address),
+            }
+            mappings.push(mapping);
+        }
+    }
+    mappings
+}

@@ -1,0 +1,140 @@
+//! The calls for a container: `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use cni::{Code, Error};
+use libcni::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
+use libcni::configuration::NetworkConfig;
+use libcni::plugin_chain::detach;
+use libcni::runtime::{Runtime, lock_network};
+use libcni::sandbox::{Sandbox, lock};
+use linux::named_netns;
+use model::{LockMode, Mac};
+use networks::attach::Connector;
+use networks::endpoint_options::IFNAME;
+use networks::store::docker::{self as saved, DockerNetwork, GATEWAY_ONLY, START_TIMEOUT};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::addresses::{release_placeholder, reserve_placeholder};
+use crate::before_27;
+use crate::clean_up::find_saved;
+use crate::messages::{DRIVER, EndpointRequest, Interface};
+
+/// The prefix of interface names. Docker counts the names `eth0`, `eth1`, … itself.
+const IFNAME_PREFIX: &str = "cnm";
+
+/// The addresses, MAC and interface name from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
+/// repeat them.
+#[derive(Debug, Serialize, Deserialize)]
+struct Endpoint {
+    addresses: Vec<IpAddr>,
+    mac: String,
+    ifname: Option<String>,
+}
+
+/// `CreateEndpoint`: saves the addresses of a container that will be connected.
+///
+/// # Errors
+/// If the file cannot be written.
+pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
+    let Interface { address, address_ipv6, mac_address } = &request.interface;
+    let addresses: Vec<IpAddr> = address.iter().chain(address_ipv6).map(|address| address.addr()).collect();
+    let chosen = addresses.first().filter(|_| mac_address.is_empty()).map(|address| Mac::of_ip(*address).to_string());
+    let endpoint = Endpoint {
+        addresses,
+        mac: chosen.clone().unwrap_or_else(|| mac_address.clone()),
+        ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
+    };
+    saved::write(&file(request), &json!(endpoint))?;
+
+    // Docker refuses an answer with what it has chosen itself.
+    Ok(chosen.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
+}
+
+/// `Join`: connects a container. Docker adds its own interface with the default route, because the answer has no gateway.
+///
+/// # Errors
+/// Any failure. Then everything that was done is undone.
+pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
+    let (network, netns) = (network(runtime, request)?, &request.sandbox_key);
+    let Endpoint { addresses, mac, ifname } = saved::read(&file(request))?
+        .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
+
+    // Between the release of the placeholder and ADD, no other container may get the address.
+    let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
+    let has_sandbox = named_netns::is_namespace(Path::new(netns));
+    let ifname = match ifname {
+        Some(ifname) => ifname,
+        None if has_sandbox => Sandbox::at(netns).free_ifname(IFNAME_PREFIX)?,
+        None => before_27::free_ifname(&connector.attachments, netns),
+    };
+    cni::validate_ifname(&ifname)?;
+    let attachment = Attachment {
+        network: network.name.clone(),
+        container_id: request.id.clone(),
+        ifname,
+        netns: netns.clone(),
+        config: network.bytes.clone(),
+        capabilities: Object::from_iter([
+            ("ips".into(), json!(addresses)),
+            ("mac".into(), json!(mac)),
+            (GATEWAY_ONLY.into(), json!(true)),
+            (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
+        ]),
+        ..Attachment::default()
+    };
+
+    addresses.iter().try_for_each(|address| release_placeholder(runtime, &network, *address))?;
+    let connected = if has_sandbox {
+        connector.connect(&network, &attachment, |_| Ok(json!({})))
+    } else {
+        before_27::connect(runtime, &connector, &network, &attachment)
+    };
+    if connected.is_err() {
+        reserve_again(runtime, &network, addresses);
+    }
+    connected
+}
+
+/// `DeleteEndpoint`: disconnects a container. Succeeds if it is not connected.
+///
+/// Not at `Leave`, which Docker calls before it removes the interface from the container.
+///
+/// # Errors
+/// All errors of the plugins.
+pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
+    let (network, endpoint_id) = (network(runtime, request)?, &request.id);
+    let _network_lock = lock_network(&network.name, LockMode::Exclusive)?;
+    if let Some(attachment) = find_saved(runtime, endpoint_id)? {
+        let _sandbox_lock = lock(&attachment.netns)?;
+        detach(runtime, &attachment)?;
+        reserve_again(runtime, &network, attachment.ips());
+    }
+    before_27::remove_temporary(endpoint_id)?;
+    saved::delete(&file(request)).map(|()| json!({}))
+}
+
+/// The file of a request's endpoint.
+fn file(request: &EndpointRequest) -> PathBuf {
+    saved::endpoint_path(&request.network_id, &request.id)
+}
+
+/// Reserves the addresses of a disconnected container until Docker releases them. Otherwise Docker would release them when another
+/// container has them already.
+fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
+    for address in addresses {
+        if let Err(error) = reserve_placeholder(runtime, network, address) {
+            eprintln!("{error}");
+        }
+    }
+}
+
+/// The network of a request, whose name is known since the container got its address.
+pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
+    let id = &request.network_id;
+    let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
+    let missing = || Error::new(Code::InvalidConfig, format!("{DRIVER} has no network {id}"));
+    network.ok_or_else(missing)?.to_cni(&runtime.config_dir)
+}

@@ -1,0 +1,116 @@
+//! The network driver `cnm-overlay` of Docker Engine: one network on several hosts, without Swarm.
+//!
+//! Docker calls a driver by HTTP on a Unix socket. systemd accepts the connections, and starts `cnm` under the name of the driver for
+//! each of them, with the connection as stdin. A process answers one call.
+//!
+//! The calls for a container come in this order: `RequestAddress`, `CreateEndpoint`, `Join`; when it ends, `Leave`, `DeleteEndpoint`,
+//! `ReleaseAddress`. `Join` connects it with the CNI plugins, like `cnm connect`. Docker adds a second interface, which has the
+//! default route and the published ports, as for its own overlay networks. With `ingress`, `portmap` publishes them on all hosts.
+
+mod addresses;
+mod api;
+mod before_27;
+mod clean_up;
+mod container;
+mod endpoint;
+mod http;
+mod messages;
+mod network;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+
+pub use clean_up::is_forgotten;
+use cni::{Code, Error};
+pub use container::{Containers, catch_up};
+use libcni::metadata::Origin;
+use libcni::runtime::Runtime;
+pub use messages::DRIVER;
+use messages::parse;
+pub use network::remove_forgotten;
+use networks::ingress;
+use serde_json::{Value, json};
+
+/// Answers the call on stdin.
+#[must_use]
+pub fn run() -> ExitCode {
+    match serve() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn serve() -> Result<(), Error> {
+    let runtime = Runtime::from_environment();
+    let failed = |error: io::Error| Error::new(Code::Io, format!("the connection with Docker: {error}"));
+    let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
+    if connection.local_addr().is_err() {
+        return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
+            .with_details(format!("use it with: {}", network::command(&runtime, &[], false, &BTreeMap::new()))));
+    }
+
+    // Ctrl-C and systemd end only the running plugin. The driver then undoes what was done.
+    system::process::block_termination_signals().map_err(failed)?;
+    let (call, request) = http::read_request(&connection).map_err(failed)?;
+    let answer = answer(&runtime, &call, &request);
+    if let Err(error) = &answer {
+        eprintln!("{call}: {error}");
+    }
+
+    let is_done = answer.is_ok();
+    // Docker reads the first key of network drivers, and the second one of IPAM drivers.
+    let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
+    http::write_answer(&connection, &answer).map_err(failed)?;
+    if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
+}
+
+/// Does what Docker must not wait for. Its API describes a container or a network only after the call was answered.
+fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
+    match call {
+        // After a boot, networks without containers have no links.
+        "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
+        "NetworkDriver.CreateNetwork" => network::join_ingress(runtime, &parse(request)?),
+        "NetworkDriver.Join" => container::describe_joined(runtime, &parse(request)?),
+        _ => Ok(()),
+    }
+}
+
+/// Executes a call of Docker, and returns the answer.
+fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
+    match call {
+        // The first call after each start of Docker.
+        "Plugin.Activate" => {
+            clean_up::clean_up(runtime);
+            Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))
+        }
+        "NetworkDriver.GetCapabilities" => Ok(json!({"Scope": "local", "GwAllocChecker": true})),
+        // Docker reserves no address for a gateway. Each host has its own.
+        "NetworkDriver.GwAllocCheck" => Ok(json!({"SkipIPv4": true, "SkipIPv6": true})),
+        "IpamDriver.GetCapabilities" => Ok(json!({})),
+        "IpamDriver.GetDefaultAddressSpaces" => {
+            Ok(json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}))
+        }
+        // Docker repeats a call without its arguments if the process that had to answer it was killed.
+        _ if request.is_null() => {
+            Err(Error::new(Code::TryAgain, format!("{DRIVER} was interrupted")).with_details("try again"))
+        }
+        "NetworkDriver.CreateNetwork" => network::create(runtime, &parse(request)?),
+        "NetworkDriver.DeleteNetwork" => network::delete(runtime, &parse(request)?),
+        "NetworkDriver.CreateEndpoint" => endpoint::create(&parse(request)?),
+        "NetworkDriver.DeleteEndpoint" => endpoint::delete(runtime, &parse(request)?),
+        "NetworkDriver.Join" => endpoint::join(runtime, &parse(request)?),
+        "IpamDriver.RequestPool" => addresses::request_pool(runtime, &parse(request)?),
+        "IpamDriver.RequestAddress" => addresses::request(runtime, &parse(request)?),
+        "IpamDriver.ReleaseAddress" => addresses::release(runtime, &parse(request)?),
+        // There is nothing to do for the others.
+        _ => Ok(json!({})),
+    }
+}

@@ -1,0 +1,121 @@
+//! The JSON documents of Docker's calls. Docker leaves out or sends `null` for what is empty.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use cni::{Code, Error};
+use ipnet::IpNet;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+/// The name of the driver, and of its binary.
+pub const DRIVER: &str = "cnm-overlay";
+
+/// Parses a document of Docker.
+///
+/// # Errors
+/// If a field has another type.
+pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
+    T::deserialize(without_empty_fields(document))
+        .map_err(|error| Error::new(Code::Decoding, format!("the JSON of Docker is not valid: {error}")))
+}
+
+/// Removes the fields that are `null`, and the addresses that are empty strings, so that they get their defaults.
+fn without_empty_fields(document: &Value) -> Value {
+    const ADDRESSES: [&str; 4] = ["Address", "AddressIPv6", "Pool", "IPRange"];
+    match document {
+        Value::Object(fields) => fields
+            .iter()
+            .filter(|(name, value)| !(value.is_null() || *value == "" && ADDRESSES.contains(&name.as_str())))
+            .map(|(name, value)| (name.clone(), without_empty_fields(value)))
+            .collect(),
+        Value::Array(values) => values.iter().map(without_empty_fields).collect(),
+        other => other.clone(),
+    }
+}
+
+/// Parses an id, which becomes a part of file names.
+fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let id = String::deserialize(deserializer)?;
+    cni::validate_container_id(&id).map(|()| id).map_err(serde::de::Error::custom)
+}
+
+/// `RequestPool`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct PoolRequest {
+    pub(crate) pool: Option<IpNet>,
+    pub(crate) v6: bool,
+}
+
+/// `RequestAddress` and `ReleaseAddress`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct AddressRequest {
+    #[serde(rename = "PoolID")]
+    pub(crate) subnet: IpNet,
+    pub(crate) address: Option<IpAddr>,
+    #[serde(default)]
+    pub(crate) options: BTreeMap<String, Value>,
+}
+
+/// `CreateNetwork` and `DeleteNetwork`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct NetworkRequest {
+    #[serde(rename = "NetworkID", deserialize_with = "id")]
+    pub(crate) id: String,
+    #[serde(default, rename = "IPv4Data")]
+    pub(crate) ipv4: Vec<PoolData>,
+    #[serde(default, rename = "IPv6Data")]
+    pub(crate) ipv6: Vec<PoolData>,
+    #[serde(default, rename = "Options")]
+    pub(crate) settings: NetworkSettings,
+}
+
+/// A subnet of a new network.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct PoolData {
+    /// [`DRIVER`] if the subnet is one of the IPAM driver of cnm.
+    pub(crate) address_space: String,
+    pub(crate) pool: Option<IpNet>,
+}
+
+/// The flags of `docker network create`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct NetworkSettings {
+    #[serde(rename = "com.docker.network.generic")]
+    pub(crate) options: BTreeMap<String, String>,
+    #[serde(rename = "com.docker.network.internal")]
+    pub(crate) internal: bool,
+}
+
+/// `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct EndpointRequest {
+    #[serde(rename = "NetworkID", deserialize_with = "id")]
+    pub(crate) network_id: String,
+    #[serde(rename = "EndpointID", deserialize_with = "id")]
+    pub(crate) id: String,
+    /// Only in `CreateEndpoint`.
+    #[serde(default)]
+    pub(crate) interface: Interface,
+    #[serde(default)]
+    pub(crate) options: BTreeMap<String, Value>,
+    /// The path of the network namespace. Only in `Join`.
+    #[serde(default)]
+    pub(crate) sandbox_key: String,
+}
+
+/// What Docker has chosen for the interface of an endpoint.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Interface {
+    pub(crate) address: Option<IpNet>,
+    #[serde(rename = "AddressIPv6")]
+    pub(crate) address_ipv6: Option<IpNet>,
+    pub(crate) mac_address: String,
+}

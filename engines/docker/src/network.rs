@@ -1,0 +1,268 @@
+//! `CreateNetwork` and `DeleteNetwork`, and the network's name, which Docker reports only by its API.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use cni::{Code, Error};
+use ipnet::IpNet;
+use libcni::cache::attached_to;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
+use networks::error::Cause;
+use networks::new_network::{Driver, INTERFACE_PREFIX};
+use networks::privileges::quote;
+use networks::remove::remove_network;
+use networks::store::docker::{self as saved, DockerNetwork};
+use networks::subnets::{self, find_overlap};
+use networks::{cluster, ingress, store};
+use serde_json::{Value, json};
+
+use crate::api;
+use crate::clean_up::disconnect;
+use crate::messages::{DRIVER, NetworkRequest, NetworkSettings};
+
+/// The pools from which Docker's own IPAM driver takes subnets that the user has not chosen.
+const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
+/// The options that [`check_options`] refuses, and what to do instead.
+const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
+    (
+        &["com.docker.network.bridge.host_binding_ipv4"],
+        "name the address of each port: docker run -p 127.0.0.1:8080:80",
+    ),
+    (
+        &[
+            "com.docker.network.host_ipv4",
+            "com.docker.network.host_ipv6",
+            "outbound_addr4",
+            "outbound_addr6",
+            "com.docker.network.bridge.trusted_host_interfaces",
+        ],
+        "containers reach other machines through the network docker_gwbridge: create that with the option",
+    ),
+    (
+        &[INTERFACE_PREFIX],
+        "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
+    ),
+];
+/// After this time, Docker has saved a new network.
+const CREATION_TIME: Duration = Duration::from_secs(60);
+/// The pause between two questions whether Docker has saved a new network.
+const CREATION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// `CreateNetwork`: checks a new network and saves its description.
+///
+/// # Errors
+/// If the network is not valid, or its subnet is used. If an option is missing, the error has the complete command.
+pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
+    let data = request.ipv4.iter().chain(&request.ipv6);
+    let pools: Vec<IpNet> = data.clone().filter_map(|data| data.pool).collect();
+    let NetworkSettings { ref options, internal } = request.settings;
+    if data.clone().any(|data| data.address_space != DRIVER) {
+        let chosen: Vec<IpNet> = pools.into_iter().filter(|pool| !is_of_docker(pool)).collect();
+        return Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
+            .with_details(format!("use: {}", command(runtime, &chosen, internal, options))));
+    }
+    check_options(options)?;
+    if let Some([first, second]) = pools.windows(2).find(|two| two[0].addr().is_ipv4() == two[1].addr().is_ipv4()) {
+        return Err(Error::config(format!(
+            "subnets {first} and {second}: an overlay has one subnet of IPv4 and one of IPv6"
+        ))
+        .with_details("use one larger subnet"));
+    }
+
+    // Another network must not get the same subnet.
+    let _lock = runtime.lock_configurations()?;
+    forget_deleted_networks(runtime);
+    let networks = store::networks(runtime)?;
+    let new = DockerNetwork {
+        id: request.id.clone(),
+        name: None,
+        subnets: pools,
+        ranges: Vec::new(),
+        internal,
+        dns: has_dns(runtime),
+        options: options.clone(),
+        labels: BTreeMap::new(),
+    };
+
+    let network = new.to_cni(&runtime.config_dir)?;
+    check_bursts(&serde_json::from_slice(&network.bytes).unwrap_or_default())?;
+    let families = [true, false].map(|v4| Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == v4)));
+    let subnets = new.to_new_network().subnets;
+    complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks).map_err(|error| {
+        // With Docker, a subnet is required.
+        if error.cause == Cause::SubnetInUse {
+            error.error.with_details("choose another --subnet")
+        } else {
+            error.error
+        }
+    })?;
+    check_configuration(runtime, &network)?;
+    new.write().map(|()| json!({}))
+}
+
+/// Refuses the options for what Docker does itself, by its own interface in the container.
+fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    for (names, instead) in OPTIONS_OF_DOCKER {
+        if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
+            return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
+        }
+    }
+    Ok(())
+}
+
+/// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when `CreateNetwork` is answered.
+///
+/// # Errors
+/// If Docker does not report the name, or the network cannot be created on this host. Then the first container tries it again.
+pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
+    let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
+    if !ingress::has_ingress(&network.to_cni(&runtime.config_dir)?) {
+        return Ok(());
+    }
+    let start = Instant::now();
+    while network.file().exists()
+        && start.elapsed() < CREATION_TIME
+        && api::network(&network.id, api::TIMEOUT)?.is_none()
+    {
+        #[expect(clippy::disallowed_methods, reason = "Docker does not call the driver again, and no container waits")]
+        thread::sleep(CREATION_INTERVAL);
+    }
+    ingress::join(runtime, &complete(runtime, network)?)
+}
+
+/// `DeleteNetwork`: removes a network, which has no containers of Docker any more. Other sandboxes are disconnected, because Docker
+/// forgets the network also after an error.
+///
+/// # Errors
+/// If something cannot be removed.
+pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
+    let file = saved::path(&request.id);
+    let _lock = runtime.lock_configurations()?;
+    if let Some(network) = saved::read::<DockerNetwork>(&file)? {
+        remove(runtime, &network)?;
+    }
+    Ok(json!({}))
+}
+
+fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
+    if network.name.is_some() {
+        remove_forgotten(runtime, &network.to_cni(&runtime.config_dir)?)?;
+    }
+    saved::delete(&network.file())
+}
+
+/// Removes a network that Docker does not have any more, with all that is left of its endpoints.
+///
+/// # Errors
+/// If something cannot be removed.
+pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let attachments = runtime.attachments()?;
+    attached_to(&attachments, &network.name).try_for_each(|attachment| disconnect(runtime, network, attachment))?;
+    saved::delete_endpoints(&network.metadata.id, |_| true)?;
+    remove_network(runtime, network, false).map(drop)
+}
+
+/// Removes the networks that Docker has lost, for example with its directory.
+fn forget_deleted_networks(runtime: &Runtime) {
+    let is_new = |file: &Path| {
+        let created = fs::metadata(file).and_then(|file| file.modified());
+        created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
+    };
+    for (file, network) in saved::read_all() {
+        if let Ok(network) = network
+            && (network.name.is_some() || !is_new(&file))
+            && matches!(api::network(&network.id, api::TIMEOUT), Ok(None))
+            && let Err(error) = remove(runtime, &network)
+        {
+            eprintln!("{}: {error}", file.display());
+        }
+    }
+}
+
+/// The network of Docker that has a subnet. Networks of one host have different subnets.
+pub(crate) fn with_subnet(subnet: IpNet) -> Option<DockerNetwork> {
+    let mut networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
+    networks.find(|network| network.subnets.contains(&subnet))
+}
+
+/// The CNI configuration of a network. At the first time, adds the name, and what else only Docker's API has. The VXLAN network
+/// identifier follows from the name, so it is the same on all hosts.
+///
+/// # Errors
+/// If Docker does not report the name, or it is taken.
+pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<NetworkConfig, Error> {
+    if network.name.is_some() {
+        return network.to_cni(&runtime.config_dir);
+    }
+    let info = api::network(&network.id, api::TIMEOUT)?;
+    let _lock = runtime.lock_configurations()?;
+    if let Some(saved) = saved::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
+        // Another container was started at the same time.
+        return saved.to_cni(&runtime.config_dir);
+    }
+
+    // The network may have been removed while this process waited for the lock.
+    let info = info.filter(|_| network.file().exists());
+    let info = info.ok_or_else(|| Error::new(Code::Internal, format!("Docker has no network {}", network.id)))?;
+    let name = &info.name;
+    cni::validate_network_name(name).map_err(|_| {
+        Error::config(format!("an overlay cannot have the name {name:?}"))
+            .with_details("create it again with letters a to z, digits, and after the first character also _ . -")
+    })?;
+
+    network.name = Some(name.to_owned());
+    network.ranges = info.ipam.config.iter().filter_map(|config| config.ip_range).collect();
+    network.labels = info.labels;
+    let mut new = network.to_new_network();
+    cluster::take_over(&mut new);
+    network.options = new.options;
+
+    let networks = store::networks(runtime)?;
+    let cni = network.to_cni(&runtime.config_dir)?;
+    if let Some(other) = networks.iter().find(|other| other.name == cni.name) {
+        return Err(name_in_use(other));
+    }
+    check_bridge(&cni, &networks)?;
+    network.write()?;
+    cluster::define(&cni);
+    Ok(cni)
+}
+
+/// Whether Docker's own IPAM driver has chosen a subnet.
+fn is_of_docker(subnet: &IpNet) -> bool {
+    DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))
+}
+
+/// The complete command that creates a network. Without `subnets`, it has a free one.
+pub(crate) fn command(
+    runtime: &Runtime,
+    subnets: &[IpNet],
+    internal: bool,
+    options: &BTreeMap<String, String>,
+) -> String {
+    let free = if subnets.iter().any(|subnet| subnet.addr().is_ipv4()) { None } else { free_subnet(runtime) };
+    let mut command = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER}");
+    free.iter().chain(subnets).for_each(|subnet| command.push_str(&format!(" --subnet {subnet}")));
+    if subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
+        command.push_str(" --ipv6");
+    }
+    if internal {
+        command.push_str(" --internal");
+    }
+    options.iter().for_each(|(name, value)| command.push_str(&format!(" -o {}", quote(&format!("{name}={value}")))));
+    command + " NAME"
+}
+
+/// A subnet that neither this host nor a network uses.
+fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
+    let networks = store::read_networks(runtime).unwrap_or_default().networks;
+    let mut used = subnets::of_networks(&networks, &runtime.config_dir);
+    used.extend(subnets::of_host().unwrap_or_default());
+    let subnets = (94..=254).filter_map(|number| format!("10.{number}.0.0/16").parse().ok());
+    subnets.into_iter().find(|subnet| find_overlap(&used, subnet).is_none())
+}

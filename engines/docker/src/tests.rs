@@ -1,0 +1,96 @@
+use std::io::{BufReader, ErrorKind};
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{container, http};
+use libcni::cache::Attachment;
+use libcni::runtime::Runtime;
+use networks::store::docker::DockerNetwork;
+
+#[test]
+fn a_call_of_docker_is_read() {
+    let read = |text: &str| http::parse_request(&mut BufReader::new(text.as_bytes()));
+    let call = "POST /NetworkDriver.Leave HTTP/1.1\r\nHost: cnm-overlay\r\ncontent-length: 17\r\n\r\n{\"NetworkID\":\"1\"}\nnext";
+    assert_eq!(read(call).unwrap(), ("NetworkDriver.Leave".into(), json!({"NetworkID": "1"})));
+    let without_document = "POST /Plugin.Activate HTTP/1.1\r\n\r\n";
+    assert_eq!(read(without_document).unwrap(), ("Plugin.Activate".into(), Value::Null));
+    assert_eq!(read("POST /Plugin.Activate HTTP/1.1\r\n").unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert!(read("POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\n{\"a").is_err());
+    assert!(read("POST / HTTP/1.1\r\nContent-Length: -3\r\n\r\n").is_err());
+}
+
+#[test]
+fn a_call_that_docker_repeats_without_arguments_is_refused() {
+    let error = super::answer(&Runtime::from_environment(), "NetworkDriver.Join", &Value::Null).unwrap_err();
+    assert_eq!(error.to_string(), "cnm-overlay was interrupted; try again");
+}
+
+#[test]
+fn an_answer_of_docker_is_read() {
+    let read = |text: &str| http::parse_answer(&mut BufReader::new(text.as_bytes()));
+    assert_eq!(
+        read("HTTP/1.0 200 OK\r\nServer: Docker\r\n\r\n{\"Name\":\"shop\"}\n").unwrap().unwrap()["Name"],
+        "shop"
+    );
+    assert_eq!(read("HTTP/1.0 404 Not Found\r\n\r\n{}").unwrap(), None);
+    assert!(read("HTTP/1.0 500 Internal Server Error\r\n\r\n{}").unwrap_err().to_string().contains("500"));
+}
+
+#[test]
+fn a_container_has_the_names_and_ports_that_docker_tells() {
+    let container = json!({
+        "Id": "77f2a2", "Name": "/web",
+        "NetworkSettings": {
+            "Ports": {
+                "53/udp": null,
+                "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"}],
+                "80/udp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"}],
+                "81/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8081"}],
+                "90/tcp": [{"HostIp": "127.0.0.1", "HostPort": "9000"}],
+            },
+            "Networks": {
+                "bridge": {"EndpointID": "1", "DNSNames": null},
+                "shop": {"EndpointID": "2", "Aliases": null, "DNSNames": ["web", "www", "77f2a2"]},
+            },
+        },
+    });
+    let mut attachment = Attachment { network: "shop".into(), container_id: "2".into(), ..Attachment::default() };
+    container::add_description(&mut attachment, &super::parse(&container).unwrap());
+    assert_eq!(libcni::container::name(&attachment), Some("web"));
+    assert_eq!(libcni::container::engine_id(&attachment), Some("77f2a2"));
+    let expected = json!({
+        "aliases": {"shop": ["web", "www", "77f2a2"]},
+        "portMappings": [
+            {"containerPort": 80, "hostPort": 8080, "protocol": "tcp"},
+            {"containerPort": 81, "hostIP": "0.0.0.0", "hostPort": 8081, "protocol": "tcp"},
+        ],
+        "dockerPortMappings": [
+            {"containerPort": 80, "hostPort": 8080, "protocol": "udp"},
+            {"containerPort": 90, "hostIP": "127.0.0.1", "hostPort": 9000, "protocol": "tcp"},
+        ],
+    });
+    assert_eq!(json!(attachment.capabilities), expected);
+}
+
+#[test]
+fn a_network_leaves_routes_and_ports_to_docker() {
+    let network: DockerNetwork = serde_json::from_value(json!({
+        "id": "568b8f", "name": "shop", "subnets": ["10.94.0.0/16"], "ranges": ["10.94.3.0/24"], "internal": false, "dns": true,
+        "options": {"vni": "94"}, "labels": {"team": "a"},
+    }))
+    .unwrap();
+    let cni = network.to_cni(Path::new("/nonexistent")).unwrap();
+    let kinds: Vec<&str> = cni.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
+    assert_eq!(kinds, ["vxlan-overlay", "firewall", "tuning", "dnsname"]);
+    let ipam = json!(cni.plugins[0].conf)["ipam"].clone();
+    assert_eq!(ipam["routes"], json!([{"dst": "0.0.0.0/0", "priority": 4096}]));
+    assert_eq!(
+        (&ipam["ranges"][0][0]["rangeStart"], &ipam["ranges"][0][0]["rangeEnd"]),
+        (&json!("10.94.3.0"), &json!("10.94.3.255"))
+    );
+    let metadata = cni.metadata;
+    assert!(
+        metadata.origin == libcni::metadata::Origin::Docker && metadata.id == "568b8f" && metadata.options.len() == 1
+    );
+}

@@ -1,0 +1,161 @@
+//! `setup` and `teardown`: connects a container to a network, and disconnects it.
+
+use cni::{AddResult, Code, Error};
+use libcni::cache::{Attachment, Object, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::container::POD_NAME;
+use libcni::plugin_chain::{detach, parse_result};
+use libcni::runtime::{Runtime, lock_network};
+use libcni::sandbox::{Sandbox, lock};
+use linux::Linux;
+use model::{LockMode, Owner};
+use networks::attach::Connector;
+use networks::ingress::has_ingress;
+use networks::new_network::Driver;
+use networks::podman_copies::has_copy;
+use networks::store::podman::configuration;
+use serde_json::{Value, json};
+
+use crate::messages::{Request, status};
+use crate::rootless::check_driver;
+
+/// podman's option that names the interface of a container on the host.
+const HOST_INTERFACE_NAME: &str = "host_interface_name";
+
+/// Connects a container, and returns its addresses for `podman inspect`.
+///
+/// # Errors
+/// Any failure. Then everything that was done is undone.
+pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
+    check_driver(driver)?;
+    let host_name = host_interface_name(request)?;
+    let attachment = attachment(driver, netns, request)?;
+    let Attachment { network: name, ifname, .. } = &attachment;
+    let network = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir)?;
+
+    let mut connector = Connector::lock(runtime, name, LockMode::Shared, netns)?;
+    let sandbox = Sandbox::from_argument(netns)?;
+    if sandbox.has_interface(ifname)? {
+        let holder = connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
+        return Err(interface_exists(request, holder.filter(|other| other.network != *name)));
+    }
+    if let Some(stale) = runtime.cache.read_again(&attachment) {
+        connector.remove_stale(&stale)?;
+    }
+
+    let connected = connector.connect(&network, &attachment, |result| {
+        let result = parse_result(&result, network.known_version()?)?;
+        host_name.map_or(Ok(()), |name| name_host_interface(&attachment, &result, name))?;
+        status(&result, ifname)
+    });
+    if connected.is_err() {
+        drop(connector);
+        // Ignore a second error: the first one is more useful.
+        let _ = delete_unused_links(runtime, &attachment);
+    }
+    connected
+}
+
+/// The error if podman has chosen the name of an interface that exists. `holder` is its attachment to another network.
+fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
+    let (container, ifname) = (&request.container_name, &request.network_options.interface_name);
+    let advice = match holder {
+        // podman keeps the network of a failed `podman network connect` in its list.
+        Some(Attachment { network, .. }) => format!(
+            "podman does not know the interfaces of `cnm connect`; give it another name, then try again: podman network \
+             disconnect {} {container} && cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
+            request.network.name
+        ),
+        None => "rename or delete it, or restart the container".to_owned(),
+    };
+    Error::new(Code::InvalidEnvironment, format!("the container {container} already has an interface {ifname}"))
+        .with_details(advice)
+}
+
+/// The option `host_interface_name` of a container on this network.
+///
+/// # Errors
+/// If podman passes another option, which the driver does not know.
+fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
+    let mut host_name = None;
+    for (name, value) in request.network_options.options.iter().flatten() {
+        if name != HOST_INTERFACE_NAME {
+            let msg = format!("network {}: the driver does not support the option {name}", request.network.name);
+            return Err(Error::config(msg).with_details("leave it out of podman's option --network"));
+        }
+        cni::validate_ifname(value)?;
+        host_name = Some(value.as_str());
+    }
+    Ok(host_name)
+}
+
+/// Gives the host's end of the container's interface another name. Its first name is the one by which plugins find it again.
+fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
+    let Attachment { network, container_id, ifname, .. } = attachment;
+    let host_link = Owner::new(network, container_id, ifname).host_link();
+    if result.interfaces.iter().all(|link| link.name != host_link) {
+        return Err(Error::config(format!(
+            "option {HOST_INTERFACE_NAME}: containers of this network have no interface on the host"
+        ))
+        .with_details("leave it out of podman's option --network"));
+    }
+    Ok(linux::add_alternative_name(&host_link, name)?)
+}
+
+/// Disconnects a container. Succeeds if it is not connected.
+///
+/// # Errors
+/// All errors of the plugins. Then the call can be repeated.
+pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
+    let requested = attachment(driver, netns, request)?;
+    let lock = lock(netns)?;
+    detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
+    drop(lock);
+    delete_unused_links(runtime, &requested)
+}
+
+/// Deletes the bridge of a network without containers. netavark does not report its drivers when a network is removed.
+///
+/// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other hosts.
+fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
+    let stays = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
+    if stays || attached_to(&runtime.attachments()?, network).next().is_some() {
+        return Ok(());
+    }
+    // No container must be connected to the bridge between the search for its ports and its deletion.
+    let _lock = lock_network(network, LockMode::Exclusive)?;
+    lifecycle::delete_unused_links(&mut Linux::open(None)?, network).map(drop)
+}
+
+/// Converts a request to an attachment with the CNI configuration of its network.
+fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
+    let Request { container_id, container_name, network, network_options: options, .. } = request;
+    cni::validate_container_id(container_id)?;
+    cni::validate_ifname(&options.interface_name)?;
+    Ok(Attachment {
+        network: network.name.clone(),
+        container_id: container_id.clone(),
+        ifname: options.interface_name.clone(),
+        netns: netns.to_owned(),
+        config: configuration(driver, network)?.to_string().into_bytes(),
+        // podman 4 passes the container's name in the same way.
+        args: vec![("IgnoreUnknown".into(), "1".into()), (POD_NAME.into(), container_name.clone())],
+        capabilities: capabilities(request),
+        result: None,
+    })
+}
+
+/// Addresses, ports and names of the container, as values for the plugins' capabilities.
+fn capabilities(request: &Request) -> Object {
+    let options = &request.network_options;
+    let ports: Vec<Value> = request.port_mappings.iter().flatten().flat_map(|ports| ports.to_capability()).collect();
+    let mut capabilities = Object::new();
+    let mut set = |name: &str, value: Option<Value>| {
+        capabilities.extend(value.map(|value| (name.to_owned(), value)));
+    };
+    set("ips", options.static_ips.as_ref().filter(|ips| !ips.is_empty()).map(|ips| json!(ips)));
+    set("mac", options.static_mac.as_ref().filter(|mac| !mac.is_empty()).map(|mac| json!(mac)));
+    set("portMappings", Some(ports).filter(|ports| !ports.is_empty()).map(Value::Array));
+    set("aliases", options.aliases.as_ref().map(|aliases| json!({request.network.name.as_str(): aliases})));
+    capabilities
+}

@@ -1,0 +1,125 @@
+//! `create`: checks a new network of podman, and adds what its user has not chosen.
+
+use cni::Error;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
+use networks::defaults::{Choices, Defaults};
+use networks::error::NetworkError;
+use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families};
+use networks::settings::Settings;
+use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
+use networks::{cluster, mtu, store};
+use serde_json::{Value, json};
+
+use crate::rootless::check_driver;
+
+/// The label of networks that docker compose creates. podman's interface for Docker always says that other drivers than its own have no
+/// DNS server.
+const COMPOSE: &str = "com.docker.compose.network";
+/// A label with this prefix is an option of the driver. podman's interface for Docker does not pass options to other drivers.
+const OPTION: &str = "cnm.";
+
+/// Checks a new network, and returns the description that podman saves.
+///
+/// # Errors
+/// If the network is not valid, its subnet is used, or a plugin is missing.
+pub(crate) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> Result<Value, Error> {
+    check_driver(driver)?;
+    let mut network: PodmanNetwork = serde_json::from_value(document.clone())
+        .map_err(|error| Error::config(format!("podman's description of the network: {error}")))?;
+    for (label, value) in network.labels.iter().flatten() {
+        if let Some(option) = label.strip_prefix(OPTION) {
+            document["options"][option] = json!(value);
+            network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
+        }
+    }
+
+    let mut options = network.options.clone().unwrap_or_default();
+    if options.contains_key(INTERFACE_PREFIX) {
+        return Err(Error::config(format!("option {INTERFACE_PREFIX}: podman chooses the names of interfaces"))
+            .with_details("name the interface of a container: podman run --network NETWORK:interface_name=net0"));
+    }
+
+    let has_subnet = |v6: bool| network.subnets.iter().flatten().any(|entry| entry.subnet.addr().is_ipv6() == v6);
+    let choices = Choices {
+        driver: driver.with_mode(&options)?,
+        internal: network.internal,
+        dhcp: network.ipam_driver() == Some("dhcp"),
+        other_ipam: None,
+        families: [has_subnet(false), network.ipv6_enabled || has_subnet(true)],
+    };
+    let defaults = Defaults::add(&choices, &mut options, Settings::read()?.network_options(driver.name())?);
+    document["options"] = json!(options);
+    network.options = Some(options);
+    complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
+}
+
+/// Checks a network that has all its options, and adds subnets and the rest to its description.
+fn complete(
+    runtime: &Runtime,
+    driver: Driver,
+    network: &PodmanNetwork,
+    mut document: Value,
+) -> Result<Value, NetworkError> {
+    let ipam_driver = network.ipam_driver();
+    let networks = store::networks(runtime)?;
+    if let Some(other) = networks.iter().find(|other| other.name == network.name) {
+        return Err(name_in_use(other).into());
+    }
+
+    let mut new = network.to_new_network(driver);
+    cluster::take_over(&mut new);
+    for key in cluster::OPTIONS {
+        if let Some(value) = new.options.get(key) {
+            document["options"][key] = json!(value);
+        }
+    }
+
+    let has_subnets = network.ipv6_enabled || network.subnets.iter().flatten().next().is_some();
+    if ipam_driver == Some("dhcp") && has_subnets {
+        return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only")
+            .with_details("leave out --subnet and --ipv6")
+            .into());
+    }
+    if !matches!(ipam_driver, Some("none" | "dhcp")) {
+        let ipv6 = network.ipv6_enabled.then_some(true);
+        let from_options = families(&new.options)?;
+        let families = [from_options[0], ipv6.or(from_options[1])];
+        new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &networks)?;
+        document["subnets"] = new.subnets.iter().map(subnet_json).collect();
+        // With this value podman does not choose addresses. host-local does, so that networks of several hosts and of other
+        // runtimes have no address twice.
+        document["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
+    }
+
+    let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE);
+    new.dns = wants_dns && has_dns(runtime);
+    document["dns_enabled"] = json!(new.dns);
+    if driver == Driver::Bridge && !cluster::MTU.iter().any(|name| new.options.contains_key(*name)) {
+        // Rootless podman has another way out than this process, so the first container's `setup` chooses the value.
+        document["options"]["mtu"] = json!("0");
+    }
+
+    let mut conflist = new.conflist()?;
+    network.add_routes(driver, &mut conflist)?;
+    mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    check_bursts(&conflist)?;
+    let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+    check_bridge(&network, &networks)?;
+    check_configuration(runtime, &network)?;
+    cluster::define(&network);
+    Ok(document)
+}
+
+/// Converts a subnet to podman's JSON.
+fn subnet_json(new: &NewSubnet) -> Value {
+    let mut subnet = json!({"subnet": new.subnet});
+    if let Some(gateway) = new.gateway {
+        subnet["gateway"] = json!(gateway);
+    }
+    if let Some((start, end)) = new.range {
+        subnet["lease_range"] = json!({"start_ip": start, "end_ip": end});
+    }
+    subnet
+}

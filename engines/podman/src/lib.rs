@@ -1,0 +1,75 @@
+//! Drivers for netavark, which sets up the networks of podman 5: `overlay`, `cnm-bridge` and `cnm-macvlan`.
+//!
+//! The drivers are links to `cnm`. netavark executes them with the argument `create`, `setup`, `teardown` or `info`, and a JSON
+//! document on stdin. They translate podman's network to a CNI configuration, and connect containers as `cnm connect` does.
+
+mod container;
+mod create;
+mod messages;
+mod rootless;
+mod second_process;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Read, Write};
+use std::process::ExitCode;
+
+use cni::{Code, Error};
+use libcni::runtime::Runtime;
+use messages::parse;
+use networks::new_network::Driver;
+pub use networks::store::podman::find_driver;
+use serde_json::{Value, json};
+
+/// The version of netavark's plugin interface.
+const API_VERSION: &str = "1.0.0";
+
+/// Executes a call of netavark or podman, and prints the answer.
+#[must_use]
+pub fn run(driver: Driver) -> ExitCode {
+    let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let (answer, status) = match execute(driver, &arguments) {
+        Ok(answer) => (answer, ExitCode::SUCCESS),
+        Err(error) => (Some(json!({"error": error.to_string()})), ExitCode::FAILURE),
+    };
+    // Ignore errors: nobody reads the answer.
+    let _ = answer.map(|answer| writeln!(io::stdout(), "{answer}"));
+    status
+}
+
+/// Executes a call. Returns what is printed on stdout.
+fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
+    let runtime = Runtime::from_environment();
+    match arguments {
+        ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
+        ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),
+        ["setup", netns] => {
+            block_signals()?;
+            second_process::start(&runtime, driver, netns, &read_input()?).map(|()| None)
+        }
+        [second_process::SETUP, netns] => {
+            block_signals()?;
+            second_process::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
+        }
+        ["teardown", netns] => {
+            block_signals()?;
+            container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
+        }
+        _ => Err(Error::new(Code::InvalidEnvironment, "this program is a network driver, which podman executes")
+            .with_details("use it with `podman network create -d DRIVER`, or use the command `cnm`")),
+    }
+}
+
+fn read_input() -> Result<Vec<u8>, Error> {
+    let mut input = Vec::new();
+    io::stdin()
+        .read_to_end(&mut input)
+        .map_err(|error| Error::new(Code::Io, format!("cannot read the request from stdin: {error}")))?;
+    Ok(input)
+}
+
+/// Blocks signals, so that Ctrl-C ends only the running plugin. The driver then undoes what was done.
+fn block_signals() -> Result<(), Error> {
+    system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
+}

@@ -1,0 +1,19 @@
+//! Rootless podman has its own network, mount and user namespace, in which it executes drivers.
+
+use cni::{Code, Error};
+use libcni::runtime::is_rootless_podman;
+use networks::new_network::Driver;
+
+/// Checks that a driver works with this podman: overlays need root privileges.
+///
+/// # Errors
+/// For overlays of rootless podman.
+pub(crate) fn check_driver(driver: Driver) -> Result<(), Error> {
+    if driver != Driver::Overlay || !is_rootless_podman() {
+        return Ok(());
+    }
+    let msg = "an overlay network needs podman with root privileges: other hosts reach it at an address of this host, and rootless \
+               podman has its own network namespace, without such an address";
+    Err(Error::new(Code::InvalidEnvironment, msg)
+        .with_details("create the network and its containers as root: sudo podman network create -d overlay …"))
+}

@@ -1,0 +1,23 @@
+//! The command `cnm`. Under other names, it is a network driver of podman or Docker.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// The systemd units that `cnm install` writes, with their content.
+const UNITS: &[(&str, &str)] = &[
+    ("overlay-agent.service", include_str!("../../systemd/overlay-agent.service")),
+    ("cnm-overlay.socket", include_str!("../../systemd/cnm-overlay.socket")),
+    ("cnm-overlay@.service", include_str!("../../systemd/cnm-overlay@.service")),
+    ("cnm-ingress.path", include_str!("../../systemd/cnm-ingress.path")),
+    ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
+];
+
+fn main() -> ExitCode {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let name = program.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    match podman_driver::find_driver(name) {
+        Some(driver) => podman_driver::run(driver),
+        None if name == docker_driver::DRIVER => docker_driver::run(),
+        None => cli::run(UNITS),
+    }
+}

@@ -1,0 +1,150 @@
+//! The files in `conf-examples`, and the examples in the help texts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::output::COMMANDS;
+use crate::test_host::TestHost;
+
+mod vm;
+
+pub(crate) fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf-examples")
+}
+
+fn examples() -> Vec<PathBuf> {
+    let mut files: Vec<PathBuf> = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "conflist"));
+    files.sort();
+    files
+}
+
+fn parse(file: &Path) -> Value {
+    serde_json::from_slice(&fs::read(file).unwrap()).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
+}
+
+#[test]
+fn every_example_can_be_connected_and_disconnected() {
+    let mut files = examples();
+    // The module `vm` has the tests of the first two, `overlay_example` those of the next two. containerd tests the last one.
+    let others = [
+        "dummy.conflist",
+        "ipvlan.conflist",
+        "overlay.conflist",
+        "overlay-peers.conflist",
+        "10-kubelet-overlay.conflist",
+    ];
+    files.retain(|file| !others.iter().any(|name| file.ends_with(name)));
+    assert!(files.len() >= 11, "examples are missing: {files:?}");
+    for file in files {
+        connect_and_disconnect(&file);
+    }
+}
+
+fn connect_and_disconnect(file: &Path) {
+    let conf = parse(file);
+    let (name, kind) = (conf["name"].as_str().unwrap(), conf["plugins"][0]["type"].as_str().unwrap());
+    let host = TestHost::new();
+    let file_name = file.file_name().unwrap().to_str().unwrap();
+    host.write_file(&format!("/run/conf/{file_name}"), fs::read(file).unwrap());
+    let _web = host.sandbox("web");
+    // Creates the interface of the default route, which is the parent.
+    let _outside = matches!(kind, "macvlan" | "ipvlan").then(|| host.outside());
+    let before = links(&host);
+
+    let sandbox = if kind == "host" { "/proc/self/ns/net" } else { "web" };
+    let listed = host.cnm_json("ls");
+    assert!(listed.as_array().unwrap().iter().any(|network| network["name"] == name), "{listed}");
+    let ready = host.run_cnm(&format!("status {name}"));
+    assert!(ready.status.success() && ready.error_text().is_empty(), "{name}: {}", ready.error_text());
+    // Plugins get only the capabilities that the file declares.
+    let asked = json!({
+        "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }],
+        "bandwidth": { "ingressRate": 10_000_000, "ingressBurst": 80_000, "egressRate": 10_000_000, "egressBurst": 80_000 },
+    });
+    let result = host.cnm_json(&format!("connect {name} {sandbox} --cap {asked}"));
+    let subnets = conf["plugins"][0]["ipam"]["ranges"].as_array().map_or(0, Vec::len);
+    match kind {
+        "bridge" | "macvlan" | "ipvlan" | "ptp" | "dummy" => {
+            assert_eq!(result["ips"].as_array().map_or(0, Vec::len), subnets, "{name}: {result}")
+        }
+        "none" | "host" => assert!(result["interfaces"].to_string().contains("\"lo\""), "{name}: {result}"),
+        other => panic!("{name}: add a check for {other}"),
+    }
+    host.cnm(&format!("check {name} {sandbox}"));
+    host.cnm(&format!("disconnect {name} {sandbox}"));
+    assert_eq!(host.saved_results(), [""; 0], "{name}");
+    let rules = host.run("nft list ruleset");
+    assert!(!rules.contains("net: "), "{name}: {rules}");
+    host.cnm(&format!("prune {name}"));
+    let mut left = links(&host);
+    if !conf["cniVersions"].to_string().contains("1.1.0") {
+        // Plugins have GC since CNI 1.1.0. Before, the bridge is kept.
+        left.retain(|link| conf["plugins"][0]["bridge"] != link.as_str());
+    }
+    assert_eq!(left, before, "{name}");
+}
+
+fn links(host: &TestHost) -> Vec<String> {
+    host.links().into_iter().map(|link| link.name.clone()).collect()
+}
+
+/// Runs the examples in a shell. 4711 is replaced by a process with its own network namespace.
+#[test]
+fn the_examples_in_the_help_texts_work() {
+    let host = TestHost::new();
+    for file in examples() {
+        let name = file.file_name().unwrap().to_str().unwrap();
+        host.write_file(&format!("/run/conf/{name}"), fs::read(&file).unwrap());
+    }
+    let mut script = format!(
+        "export NETCONFPATH=/run/conf CNI_PATH={}\n\
+         cnm() {{ {} \"$@\"; }}\n\
+         unshare --net sleep 60 &\n\
+         trap \"kill $!; wait\" EXIT\n\
+         while test /proc/$!/ns/net -ef /proc/$$/ns/net; do sleep 0.01; done\n\
+         set -x\n",
+        host.plugins().folder(),
+        crate::test_host::cnm_program()
+    );
+    let mut count = 0;
+    for command in COMMANDS {
+        let text = host.cnm(&format!("{command} --help"));
+        let examples = text.lines().skip_while(|line| !line.starts_with("Examples:")).skip(1);
+        for line in examples {
+            count += 1;
+            script.push_str(&format!("{} || exit\n", line.replace("4711", "$!")));
+        }
+    }
+    assert!(count >= 4, "{count} examples");
+    host.write_file("/run/examples", script);
+    host.run("sh /run/examples");
+}
+
+#[test]
+fn no_example_causes_a_warning_about_unknown_keys() {
+    let host = TestHost::new();
+    for file in examples().into_iter().chain([folder().join("overlay-evpn/overlay.conflist")]) {
+        host.write_file("/run/conf/example.conflist", fs::read(&file).unwrap());
+        let conf = parse(&file);
+        // STATUS of some examples fails, because they need other hosts. The warnings are printed before.
+        let text = host.run_cnm(&format!("status {}", conf["name"].as_str().unwrap())).error_text();
+        assert!(!text.contains("unknown key"), "{}: {text}", file.display());
+    }
+}
+
+#[test]
+fn every_key_of_the_examples_is_in_the_readme() {
+    let text = fs::read_to_string(folder().join("README.md")).unwrap();
+    for file in examples() {
+        let name = file.file_name().unwrap().to_str().unwrap().to_owned();
+        assert!(text.contains(&format!("{name})")), "{name} is not in the table");
+        for plugin in parse(&file)["plugins"].as_array().unwrap() {
+            for key in plugin.as_object().unwrap().keys() {
+                assert!(text.contains(&format!("`{key}")), "{name}: the key {key} is not explained");
+            }
+        }
+    }
+}

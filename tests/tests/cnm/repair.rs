@@ -1,0 +1,235 @@
+//! `cnm repair`, with the real plugins.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use cnm_tests::{Namespace, Sandbox, eventually};
+use serde_json::{Value, json};
+
+use crate::test_host::TestHost;
+
+const PUBLISHED: &str = "198.51.100.1";
+
+/// Connects a sandbox, whose port 80 is published as `port`.
+fn connect(host: &TestHost, name: &str, port: u16) -> Sandbox {
+    let sandbox = host.sandbox(name);
+    let published = json!({"portMappings": [{"hostPort": port, "containerPort": 80, "protocol": "tcp"}]});
+    host.cnm(&format!("connect web {name} --cap {published}"));
+    sandbox
+}
+
+/// The state of each connection after `cnm repair --json`, sorted by sandbox.
+fn states(result: &Value) -> Vec<&str> {
+    let mut all: Vec<_> = result.as_array().unwrap().iter().collect();
+    all.sort_by_key(|one| one["sandbox"].to_string());
+    all.into_iter().map(|one| one["state"].as_str().unwrap()).collect()
+}
+
+/// The published ports answer, the containers reach each other and the outside, and CHECK finds nothing.
+fn assert_works(what: &str, host: &TestHost, outside: &Sandbox, containers: &[Sandbox; 2]) {
+    for container in containers {
+        let checked = host.run_cnm(&format!("check web {}", container.name()));
+        assert!(checked.status.success(), "{what}: {}", checked.error_text());
+    }
+    for port in [8080, 8081] {
+        // The bridge forwards to a repaired interface a moment after REPAIR, and the kernel repeats lost packets only after a second.
+        eventually(&format!("{what}: port {port}"), || outside.query_tcp((PUBLISHED, port)).ok_or("no answer".into()));
+    }
+    containers[0].assert_reaches("198.51.100.2");
+    containers[0].assert_reaches("10.80.0.3");
+}
+
+#[test]
+fn everything_that_other_programs_delete_is_restored() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 --subnet fd00:80::/64 web");
+    let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
+    let _servers = containers.each_ref().map(|container| container.echo_on(80));
+    let bridge = host.cnm("inspect --format {{range.Plugins}}{{.bridge}}{{end}} web").replace("<no value>", "");
+    let bridge = bridge.trim();
+    assert_works("after connect", &host, &outside, &containers);
+    let intact = host.cnm_json("repair");
+    assert_eq!(states(&intact), ["intact", "intact"], "{intact}");
+    let on_host: &Namespace = &host;
+    for (place, command) in [
+        (on_host, "nft flush ruleset"),
+        (on_host, &format!("ip link delete {bridge}")),
+        (on_host, &format!("ip address delete 10.80.0.1/24 dev {bridge}")),
+        (on_host, &format!("ip route delete 10.80.0.0/24 dev {bridge}")),
+        (on_host, &format!("ip link set {bridge} down")),
+        (on_host, "sysctl -w net.ipv4.ip_forward=0"),
+        (on_host, "rm /var/lib/cni/networks/web/10.80.0.2 /var/lib/cni/networks/web/fd00:80::2"),
+        (&containers[0], "ip route delete default"),
+        (&containers[0], "ip address flush dev eth0"),
+        (&containers[0], "ip link set eth0 down"),
+    ] {
+        place.run(command);
+        let found = host.cnm("repair --dry-run web");
+        assert!(found.contains("would be repaired\n"), "{command}: {found}");
+        let repaired = host.cnm_json("repair web");
+        assert!(states(&repaired).contains(&"repaired"), "{command}: {repaired}");
+        assert_works(command, &host, &outside, &containers);
+        assert_eq!(states(&host.cnm_json("repair")), ["intact", "intact"], "{command}");
+    }
+    host.cnm("network rm --force web");
+    let links: Vec<String> = host.links().into_iter().map(|link| link.name.clone()).collect();
+    assert_eq!(links, ["lo", "uplink"]);
+}
+
+#[test]
+fn rules_of_iptables_are_restored() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    let ipam =
+        json!({"type": "host-local", "ranges": [[{"subnet": "10.80.0.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]});
+    let bridge =
+        json!({"type": "bridge", "isGateway": true, "ipMasq": true, "ipMasqBackend": "iptables", "ipam": ipam});
+    let portmap = json!({"type": "portmap", "backend": "iptables", "capabilities": {"portMappings": true}});
+    host.add_network("web", "1.0.0", json!([bridge, portmap, {"type": "firewall", "backend": "iptables"}]));
+    let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
+    let _servers = containers.each_ref().map(|container| container.echo_on(80));
+    host.run("iptables -P FORWARD DROP");
+    assert_works("after connect", &host, &outside, &containers);
+    for command in ["iptables -F", "iptables -t nat -F", "nft flush ruleset"] {
+        host.run(command);
+        assert_eq!(states(&host.cnm_json("repair")), ["repaired", "repaired"], "{command}");
+        assert_works(command, &host, &outside, &containers);
+    }
+    host.cnm("network rm --force web");
+    let left = host.run("iptables-save");
+    assert!(!left.contains("10.80.0."), "{left}");
+}
+
+/// A connection to a published port and a ping go on while the firewall rules are deleted and restored.
+#[test]
+fn connections_are_not_interrupted() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let [one, _two] = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
+    let listener = one.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
+    let mut client = outside.enter(|| TcpStream::connect((PUBLISHED, 8080))).unwrap();
+    let (mut server, _) = listener.accept().unwrap();
+    let mut is_open = || {
+        let mut answer = [0; 5];
+        client.write_all(b"hello").unwrap();
+        server.read_exact(&mut answer).unwrap();
+        server.write_all(&answer).unwrap();
+        client.read_exact(&mut answer).unwrap();
+        answer == *b"hello"
+    };
+    assert!(is_open());
+    let pings = one.start_pings("10.80.0.3", 200, 10);
+    for _ in 0..3 {
+        host.cnm("repair");
+        host.run("nft flush ruleset");
+        host.cnm("repair");
+        assert!(is_open());
+    }
+    pings.assert_none_lost();
+}
+
+#[test]
+fn a_container_without_interface_or_namespace_is_named_with_the_command_that_helps() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let [one, two, _three] = [connect(&host, "one", 8080), connect(&host, "two", 8081), connect(&host, "three", 8082)];
+    one.run("ip link delete eth0");
+    host.delete(two);
+    host.run("nft flush ruleset");
+    let error = host.cnm_error("repair");
+    assert!(error.starts_with("error: 2 of 3 connections cannot be repaired\n"), "{error}");
+    assert!(error.contains("web: eth0 of three repaired\n"), "{error}");
+    assert!(error.contains("web: eth0 of two cannot be repaired\n  its network namespace was deleted\n"), "{error}");
+    assert!(error.contains("remove what is left of it: cnm prune web\n"), "{error}");
+    let command = error.split("connect it again: cnm ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
+    assert!(command.starts_with("connect web one --ifname eth0 "), "{error}");
+    host.cnm("prune web");
+    let words: Vec<String> = command.split(' ').map(|word| word.trim_matches('\'').to_owned()).collect();
+    let connected = host.run_cnm_with(&words.iter().map(String::as_str).collect::<Vec<_>>(), |_| {});
+    assert!(connected.status.success(), "{}", connected.error_text());
+    assert_eq!(states(&host.cnm_json("repair")), ["intact", "intact"]);
+}
+
+#[test]
+fn other_plugins_are_called_only_with_the_commands_that_they_know() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    host.add_fake_network("1.0.0");
+    host.cnm("connect net web");
+    assert_eq!(host.cnm("repair"), "1 connection is intact\n");
+    host.set_fake_error("second", "CHECK", "a rule is missing");
+    host.set_fake_error("second", "REPAIR", "unknown CNI_COMMAND: REPAIR");
+    let error = host.cnm_error("repair net");
+    let reason = "second (CHECK): a rule is missing; the plugin second cannot repair\n";
+    assert!(error.contains(reason), "{error}");
+    assert!(host.cnm_error("repair nat").contains("there is no network nat"));
+}
+
+#[test]
+fn overlays_and_macvlan_networks_are_restored() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let containers = [host.sandbox("one"), host.sandbox("two")];
+    host.cnm("network create -d overlay -o vni=7 --subnet 10.70.0.0/16 -o com.docker.network.bridge.name=ov shop");
+    host.cnm("network create -d macvlan -o hostAccess=true -o hostAddress=10.71.0.200 -o parent=uplink --subnet 10.71.0.0/24 --ip-range 10.71.0.0/25 lan");
+    let [shop, lan] = ["shop", "lan"].map(|network| {
+        let results = containers.each_ref().map(|one| host.cnm_json(&format!("connect {network} {}", one.name())));
+        let address = results[1]["ips"][0]["address"].as_str().unwrap();
+        address.split('/').next().unwrap().to_owned()
+    });
+    let links: Vec<String> = host.links().into_iter().map(|link| link.name).collect();
+    let access = links.iter().find(|name| name.starts_with("mv-")).unwrap();
+    for command in
+        ["ip link delete ov", "ip link delete vx7", "ip link set vx7 nomaster", &format!("ip link delete {access}")]
+    {
+        host.run(command);
+        assert!(states(&host.cnm_json("repair")).contains(&"repaired"), "{command}");
+        containers[0].assert_reaches(&shop);
+        host.assert_reaches(&lan);
+        assert_eq!(states(&host.cnm_json("repair")), ["intact"; 4], "{command}");
+    }
+    host.cnm("network rm --force shop lan");
+    let links: Vec<String> = host.links().into_iter().map(|link| link.name).collect();
+    assert_eq!(links, ["lo", "uplink"]);
+}
+
+/// Container runtimes do not wait for `cnm repair`. They call DEL, then delete the saved result.
+#[test]
+fn what_is_repaired_for_a_container_that_is_deleted_meanwhile_is_removed_again() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    host.add_fake_network("1.0.0");
+    host.cnm("connect net web");
+    // CHECK finds a difference until REPAIR was called.
+    let script = "#!/bin/sh\necho $CNI_COMMAND >> /run/second\ncase $CNI_COMMAND in\n\
+                  CHECK) grep -q REPAIR /run/second || { echo '{\"code\":100,\"msg\":\"changed\"}'; exit 1; } ;;\n\
+                  REPAIR) rm /var/lib/cni/results/* ;;\nesac\n";
+    host.write_file("/run/plugins/second", script);
+    assert_eq!(host.cnm("repair"), "net: eth0 of web disconnected meanwhile\n");
+    assert_eq!(host.read_file("/run/second").unwrap(), "CHECK\nREPAIR\nCHECK\nDEL\n");
+}
+
+/// With the result of the earlier connection, REPAIR would restore addresses that now belong to other containers.
+#[test]
+fn a_container_that_was_connected_again_meanwhile_is_checked_with_its_new_result() {
+    let host = TestHost::new();
+    let _sandboxes = [host.sandbox("one"), host.sandbox("two")];
+    for (network, plugin, sandbox) in [("a", "first", "one"), ("b", "second", "two")] {
+        host.add_fake_plugin(plugin);
+        host.add_network(network, "1.0.0", json!([{"type": plugin}]));
+        host.cnm(&format!("connect {network} {sandbox}"));
+    }
+    host.set_fake_result("second", r#"{"cniVersion":"1.0.0","by":"the second ADD"}"#);
+    // CHECK of the first container connects the second one again.
+    let cnm = format!("env --unset=CNI_IFNAME {}", crate::test_host::cnm_program());
+    let script = format!("#!/bin/sh\n{cnm} disconnect b two && {cnm} connect b two\n");
+    host.write_file("/run/plugins/first", script);
+    assert_eq!(host.cnm("repair"), "2 connections are intact\n");
+    for command in ["REPAIR", "CHECK"] {
+        let call = host.plugin_calls().into_iter().rfind(|call| call.ends_with(&format!("-second-{command}"))).unwrap();
+        assert_eq!(host.plugin_stdin(&call)["prevResult"]["by"], "the second ADD", "{command}");
+    }
+}
