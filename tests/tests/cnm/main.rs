@@ -23,6 +23,7 @@ mod prune_without_configuration;
 mod remove;
 mod repair;
 mod saved_results;
+mod scripts;
 mod test_host;
 mod unknown_keys;
 mod without_root;

@@ -1,0 +1,128 @@
+//! What scripts read: exit statuses, JSON, templates, metrics, options and keys.
+//!
+//! `golden/VERSION.json` has what the binaries of a release print for `commands.txt`. A later version may add keys to
+//! JSON objects and lines to lists, and may change nothing else. At a release, this creates its file:
+//! `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin cargo test -p cnm-tests --test cnm scripts::`
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+
+use cnm_tests::cluster::AGENT_KEY;
+use cnm_tests::{Host, eventually};
+use regex_lite::Regex;
+use serde_json::{Value, json};
+
+/// What differs from run to run, and its replacement. MAC addresses that follow from an IP address begin with 02:42.
+const RANDOM: [(&str, &str); 3] = [
+    (r"20\d\d-\d\d-\d\d([T ])\d\d:\d\d:\d\d", "DATE${1}TIME"),
+    (r"\b(02:42:0a|02:00:00)((?::[0-9a-f]{2}){3})\b", "${1}${2}_"),
+    (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "MAC"),
+];
+
+#[test]
+fn what_scripts_read_from_a_release_is_unchanged() {
+    let host = Host::new();
+    let outputs = run_commands(&host);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cnm/scripts/golden");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        let version = run(&host, "cnm version --json")["stdout"]["version"].as_str().unwrap().to_owned();
+        let mut file =
+            File::create_new(directory.join(format!("{version}.json"))).expect("a version that is not released");
+        let lines: Vec<String> = outputs.iter().map(Value::to_string).collect();
+        writeln!(file, "[\n{}\n]", lines.join(",\n")).unwrap();
+    }
+
+    let mut differences = Vec::new();
+    let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        let golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
+        assert!(golden.len() <= outputs.len(), "a command was removed from commands.txt");
+        for (old, new) in golden.iter().zip(&outputs) {
+            compare(
+                &format!("{}: {}", release.file_stem().unwrap().display(), old["command"]),
+                old,
+                new,
+                &mut differences,
+            );
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn only_additions_are_no_difference() {
+    let count_differences = |old: Value, new: Value| {
+        let mut differences = Vec::new();
+        compare("", &old, &new, &mut differences);
+        differences.len()
+    };
+    assert_eq!(count_differences(json!({"a": [{"b": 1}]}), json!({"a": [{"b": 1, "c": 2}], "d": 3})), 0);
+    assert_eq!(count_differences(json!({"a": null}), json!({})), 1);
+    assert_eq!(count_differences(json!({"a": "1"}), json!({"a": 1})), 1);
+    assert_eq!(count_differences(json!([1]), json!([1, 2])), 1);
+}
+
+/// Runs all commands on a host with `overlay-agent`.
+fn run_commands(host: &Host) -> Vec<Value> {
+    let _outside = host.outside();
+    let settings = "name = \"one\"\naddress = \"198.51.100.1\"\nport = 4794\nseeds = [\"198.51.100.1\"]\ninsecure = false\n\
+                    metrics = \"127.0.0.1:9794\"";
+    host.write_file("/run/agent.toml", format!("{settings}\nkey = \"{AGENT_KEY}\"\n"));
+    host.write_file("/run/other.toml", "");
+    host.run("chmod 600 /run/agent.toml /run/other.toml");
+    host.run("mkdir /run/bin");
+    for program in ["cnm", "overlay-agent"] {
+        host.run(&format!("ln -s {} /run/bin", host.plugins().program(program).display()));
+    }
+    let _agent = host.start("/run/bin/overlay-agent", &["--config", "/run/agent.toml"]);
+    eventually("the agent answers", || match run(host, "? cnm overlay") {
+        output if output["status"] == 0 => Ok(()),
+        output => Err(output.to_string()),
+    });
+
+    let lines = include_str!("commands.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| run(host, line)).collect()
+}
+
+/// Runs a line of `commands.txt`. Returns it with its exit status, and what counts of its output.
+fn run(host: &Host, line: &str) -> Value {
+    let plugins = format!("CNI_PATH={}", host.plugins().folder());
+    let script = line.trim_start_matches(['?', '+']);
+    let arguments =
+        ["PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", &plugins, "timeout", "100", "sh", "-c", script];
+    let finished = host.start("env", &arguments).finish();
+
+    let mut text = finished.text();
+    for (pattern, replacement) in RANDOM {
+        text = Regex::new(pattern).unwrap().replace_all(&text, replacement).into_owned();
+    }
+    let stdout = match line.chars().next() {
+        Some('?') => Value::Null,
+        Some('+') => text.lines().map(|line| (line, true)).collect(),
+        _ => serde_json::from_str(&text).unwrap_or_else(|_| json!(text.split('\n').collect::<Vec<_>>())),
+    };
+    json!({"command": line, "status": finished.status.code(), "stdout": stdout})
+}
+
+/// Lists where `new` is not `old` with more keys in its objects.
+fn compare(path: &str, old: &Value, new: &Value, differences: &mut Vec<String>) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            for (key, old) in old {
+                match new.get(key) {
+                    Some(new) => compare(&format!("{path}.{key}"), old, new, differences),
+                    None => differences.push(format!("{path}.{key} is missing")),
+                }
+            }
+        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+            for (index, (old, new)) in old.iter().zip(new).enumerate() {
+                compare(&format!("{path}[{index}]"), old, new, differences);
+            }
+        }
+        _ if old == new => {}
+        _ => differences.push(format!("{path} was {old}, and is {new}")),
+    }
+}
