@@ -143,21 +143,15 @@ check: ## run rustfmt, clippy and rustdoc; warnings are errors
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 
-deb: all ## create the Debian package in target/debian/; installs cargo-deb
+deb: all ## create the Debian package in target/debian/
 	@scripts/install-packages deb
-	@$(CARGO) deb --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deb
-	scripts/deb $(LOCKED)
+	scripts/deb
 
-install: ## install the plugins and cnm-resolver in PREFIX=/opt/cni/bin, cnm and overlay-agent in BINDIR=/usr/local/bin, and the drivers of podman and Docker
+install: ## install or upgrade the plugins and cnm-resolver in PREFIX=/opt/cni/bin, cnm and overlay-agent in BINDIR=/usr/local/bin, and the drivers of podman and Docker
 	@test -x bin/cnm || { echo "bin/ is not built: run \`make\` first" >&2; exit 1; }
-	scripts/link-plugins bin/bridge "$(DESTDIR)$(PREFIX)" $$(bin/bridge --plugins)
-	scripts/link-plugins bin/cnm-resolver "$(DESTDIR)$(PREFIX)" cnm-resolver
-	scripts/link-plugins bin/cnm "$(DESTDIR)$(BINDIR)" cnm
-	scripts/link-plugins bin/cnm "$(DESTDIR)$(NETAVARKDIR)" overlay cnm-bridge cnm-macvlan
-	scripts/link-plugins bin/overlay-agent "$(DESTDIR)$(BINDIR)" overlay-agent
-	install -D -m 644 --target-directory "$(DESTDIR)$(UNITDIR)" packaging/systemd/*
+	bin/cnm install "$(PREFIX)" --bin-dir "$(BINDIR)" --driver-dir "$(NETAVARKDIR)" --unit-dir "$(UNITDIR)" \
+		$(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
 	@echo "For Docker, run: systemctl enable --now cnm-overlay.socket"
-	@echo "After an upgrade, run: cnm repair; systemctl daemon-reload; systemctl try-restart overlay-agent"
 
 clean: ## delete all build results
 	$(CARGO) clean

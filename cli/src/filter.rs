@@ -35,13 +35,9 @@ impl Filter {
     /// # Errors
     /// If there is no such filter, or its value is wrong.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // Without a value, the filter would select all networks, for example for `cnm rm $(cnm ls -q -f name)`.
-        let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, like name=web")?;
+        let (key, value) = text.split_once('=').unwrap_or((text, ""));
         let owned = value.to_owned();
         Ok(match (key, value) {
-            ("id" | "name" | "label!", "") => {
-                return Err("the value is empty, which would select all networks; name one".into());
-            }
             ("driver", _) => Self::Driver(owned),
             ("id", _) => Self::Id(owned),
             ("name", _) => Regex::new(value).map(|_| Self::Name(owned)).map_err(|error| error.to_string())?,
@@ -122,6 +118,8 @@ mod tests {
         for filters in [
             &[][..],
             &["name=we"],
+            &["name=", "id=", "label!="],
+            &["name"],
             &["name=^web$"],
             &["name=^we"],
             &["name=eb$"],
@@ -165,10 +163,6 @@ mod tests {
     fn a_wrong_filter_is_an_error() {
         for (text, error) in [
             ("nme=web", "expected driver, id, label"),
-            ("name", "expected KEY=VALUE, like name=web"),
-            ("name=", "the value is empty"),
-            ("id=", "the value is empty"),
-            ("label!=", "the value is empty"),
             ("type=x", "expected type=custom"),
             ("name=(web", "found open group without closing ')'"),
             ("dangling=perhaps", "expected dangling=true"),

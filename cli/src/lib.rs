@@ -15,10 +15,11 @@ use std::process::ExitCode;
 
 use arguments::{Command, NetworkCommand, SandboxCommand};
 use cni::{Code, Error, Version};
-use commands::{connect, install, network, overlay, prune, repair, sandbox, status};
+use commands::{connect, install, network, overlay, prune, repair, sandbox, status, upgrade};
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::privileges::require_root;
+use networks::prune::wait_for_deleted_sandboxes;
 use output::{Output, Style, escape_control_characters};
 use serde_json::json;
 
@@ -57,7 +58,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
             let script = arguments::completion(shell);
             Ok(Output::new(script.clone(), json!({"script": script})))
         }
-        Command::Install { folder } => require_root().and_then(|()| install::install(&folder, units)),
+        Command::Install(arguments) => install::install(&runtime, &arguments, units),
+        Command::Upgrade => require_root().and_then(|()| upgrade::upgrade(&runtime)),
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {
                 Error::new(Code::Io, format!("cannot write the manual pages to {}: {error}", directory.display()))
@@ -81,7 +83,10 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     }
     match command {
         NetworkCommand::Create(arguments) => network::create(runtime, arguments),
-        NetworkCommand::Rm(arguments) => Ok(network::remove(runtime, &arguments)),
+        NetworkCommand::Rm(arguments) => {
+            wait_for_deleted_sandboxes(runtime)?;
+            Ok(network::remove(runtime, &arguments))
+        }
         NetworkCommand::Ls(arguments) => network::list(runtime, &arguments, style),
         NetworkCommand::Inspect(arguments) => network::inspect(runtime, &arguments, style),
         NetworkCommand::Graph(arguments) => commands::graph::graph(runtime, &arguments, style),
@@ -98,6 +103,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Status { network } => status::status(runtime, &network, style),
         NetworkCommand::Prune(arguments) => {
             require_root()?;
+            wait_for_deleted_sandboxes(runtime)?;
             // Before signals are blocked, so that Ctrl-C works while it asks.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;

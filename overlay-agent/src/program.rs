@@ -1,13 +1,17 @@
 //! The program `overlay-agent`.
 
-use std::io::IsTerminal;
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
-use tracing::{error, info};
+use system::daemon::watch_binary;
+use system::log::{self, Level};
+use tokio::sync::oneshot;
+use tracing::{Metadata, error, info};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
 
 use crate::agent;
 use crate::config::{self, Config};
@@ -46,15 +50,53 @@ pub async fn main() -> ExitCode {
     }
     // chitchat logs a warning when it copies the state of a host that returns after a long time. That is normal.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info,chitchat=error".into());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // journald adds the time.
-    log.with_ansi(std::io::stderr().is_terminal()).without_time().with_target(false).init();
-    match run(&arguments).await {
+    let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
+    format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
+
+    let (notify, upgrade) = oneshot::channel();
+    watch_binary(move |binary| drop(notify.send(binary)));
+    let ended = tokio::select! {
+        biased;
+        ended = run(&arguments) => ended,
+        Ok(binary) = upgrade => Err(binary.execute(&[])).context("execute the new binary"),
+    };
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{error:#}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Writes the events of `tracing`, which chitchat uses, to the log that all daemons have.
+struct Log(Level);
+
+impl MakeWriter<'_> for Log {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self(self.0)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self(match *event.level() {
+            tracing::Level::ERROR => Level::Error,
+            tracing::Level::WARN => Level::Warn,
+            tracing::Level::INFO => Level::Info,
+            _ => Level::Debug,
+        })
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        log::write(self.0, String::from_utf8_lossy(event).trim());
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -8,15 +8,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::{Folder, OK};
+use dns::{Folder, OK, UNKNOWN_REQUEST};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use system::daemon::watch_binary;
+use system::log;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
 use crate::sandboxes::Sandboxes;
+use crate::upgrade::{Inherited, VERSION_WITHOUT_HANDOVER};
 
 /// How long a plugin may need to send its request.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
@@ -29,21 +32,33 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often to look for ended processes whose network namespaces have no mount.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Answers questions and requests until no container is left.
-pub(crate) async fn serve(folder: Folder) -> io::Result<()> {
+/// Answers questions and requests until no container is left. Executes the new binary after an upgrade.
+pub(crate) async fn serve(folder: Folder, lock: &File, inherited: Inherited) -> io::Result<()> {
     let (socket, log) = (folder.socket(), folder.log());
     // A killed resolver has left it.
     let _ = fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket)?;
-    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(folder)));
+    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(folder, inherited)));
     // After the socket exists: a plugin that does not find it expects that the files are read later.
     for error in sandboxes.borrow_mut().update_all() {
-        eprintln!("{error}");
+        log::warn(error);
     }
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));
+    let (notify, mut upgrades) = mpsc::unbounded_channel();
+    watch_binary(move |binary| drop(notify.send(binary)));
+
     while !sandboxes.borrow().are_unused() {
-        let Ok((stream, _)) = listener.accept().await else {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(binary) = upgrades.recv() => {
+                let sandboxes = sandboxes.borrow();
+                let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
+                let is_downgrade = binary.version.starts_with(VERSION_WITHOUT_HANDOVER);
+                return Err(binary.execute(if is_downgrade { &[] } else { &descriptors }));
+            }
+        };
+        let Ok((stream, _)) = accepted else {
             // Too many files are open. Those that are answer questions nevertheless.
             sleep(PAUSE).await;
             continue;
@@ -60,11 +75,11 @@ async fn answer(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::R
     (&mut stream).take(LONGEST).read_to_string(&mut request).await?;
     let peer = stream.peer_cred()?.pid();
     let answer = match request.trim().split_once(' ') {
-        Some(("update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
-        None if request.trim() == "ready" => None,
+        Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
+        None if matches!(request.trim(), "ready" | "version") => None,
         None if request.trim() == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
         Some(("check", tag)) => sandboxes.borrow().check(tag, peer).err(),
-        _ => Some(format!("unknown request {request:?}")),
+        _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
     // Closes the sockets of tasks that were ended. A namespace exists as long as it has a socket.
     for _ in 0..2 {

@@ -11,6 +11,7 @@
 //! | `message` | answers a question from the names of containers |
 //! | `networks` | the names of containers, from the files that plugins and `overlay-agent` write |
 //! | `forward` | asks other DNS servers |
+//! | `upgrade` | takes over the sockets of the resolver that ran before an upgrade |
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +21,7 @@ mod listener;
 mod message;
 mod networks;
 mod sandboxes;
+mod upgrade;
 
 use std::fs::File;
 use std::io;
@@ -30,6 +32,7 @@ use dns::Folder;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
+use upgrade::Inherited;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
 const MOST_FILES: u64 = 1 << 20;
@@ -54,7 +57,7 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{error}");
+            system::log::error(error);
             ExitCode::FAILURE
         }
     }
@@ -66,27 +69,34 @@ fn println_or_ignore(line: &str) {
 }
 
 fn run() -> io::Result<()> {
-    let folder = Folder::unlocked();
-    folder.create()?;
-    let Some(_lock) = lock(&folder)? else { return Ok(()) };
+    let mut descriptors = system::process::take_inherited_descriptors();
     // Each sandbox needs four sockets, and the usual limit is 1,024 files. Root can raise it; root of a user namespace only up to the hard limit.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, most, most))?;
+
+    let folder = Folder::unlocked();
+    folder.create()?;
+    descriptors.extend(upgrade::replace_22bfaad(&folder)?);
+    let mut inherited = Inherited::new(descriptors);
+    let directory = inherited.lock.take().map_or_else(|| File::open(folder.path()), Ok)?;
+    if !lock(&directory) {
+        return Ok(());
+    }
+
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
-    LocalSet::new().block_on(&runtime, control::serve(folder))
+    LocalSet::new().block_on(&runtime, control::serve(folder, &directory, inherited))
 }
 
-/// Prevents that two resolvers run. `None` if there is another one.
+/// Prevents that two resolvers run. Returns `false` if there is another one.
 #[expect(clippy::disallowed_methods, reason = "no event tells that another process does not end")]
-fn lock(folder: &Folder) -> io::Result<Option<File>> {
-    let file = File::open(folder.path())?;
+fn lock(directory: &File) -> bool {
     let start = Instant::now();
-    while file.try_lock().is_err() {
+    while directory.try_lock().is_err() {
         if start.elapsed() > END_LIMIT {
-            return Ok(None);
+            return false;
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    Ok(Some(file))
+    true
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::forward;
 use crate::message::{self, Reply};
 use crate::networks::Networks;
+use crate::upgrade::Inherited;
 
 /// The longest question that is accepted by UDP, in bytes.
 const LONGEST: usize = 4096;
@@ -40,6 +42,8 @@ pub(crate) struct Sockets {
 #[derive(Debug)]
 pub(crate) struct Listener {
     networks: Rc<RefCell<Vec<String>>>,
+    udp: Rc<UdpSocket>,
+    tcp: Rc<TcpListener>,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -50,6 +54,11 @@ impl Drop for Listener {
 }
 
 impl Listener {
+    /// Its sockets.
+    pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.udp.as_fd(), self.tcp.as_fd()]
+    }
+
     /// Changes the networks whose names are known here.
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         *self.networks.borrow_mut() = names;
@@ -58,7 +67,10 @@ impl Listener {
 
 impl Sockets {
     /// Opens the sockets in the network namespace of this thread.
-    pub(crate) fn bind(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn bind(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Self> {
+        if let Some((udp, tcp)) = inherited.take(address) {
+            return Ok(Self { udp, tcp });
+        }
         let (udp, tcp) = (std::net::UdpSocket::bind(address)?, std::net::TcpListener::bind(address)?);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
@@ -67,10 +79,13 @@ impl Sockets {
 
     /// Starts to answer questions with the names of these networks.
     pub(crate) fn listen(self, networks: Rc<RefCell<Vec<String>>>, all: &Rc<Networks>) -> io::Result<Listener> {
-        let (udp, tcp) = (UdpSocket::from_std(self.udp)?, TcpListener::from_std(self.tcp)?);
+        let (udp, tcp) = (Rc::new(UdpSocket::from_std(self.udp)?), Rc::new(TcpListener::from_std(self.tcp)?));
         let context = Rc::new(Context { networks: Rc::clone(&networks), all: Rc::clone(all) });
-        let tasks = [spawn_local(serve_udp(udp, Rc::clone(&context))), spawn_local(serve_tcp(tcp, context))];
-        Ok(Listener { networks, tasks })
+        let tasks = [
+            spawn_local(serve_udp(Rc::clone(&udp), Rc::clone(&context))),
+            spawn_local(serve_tcp(Rc::clone(&tcp), context)),
+        ];
+        Ok(Listener { networks, udp, tcp, tasks })
     }
 }
 
@@ -90,8 +105,7 @@ impl Context {
     }
 }
 
-async fn serve_udp(socket: UdpSocket, context: Rc<Context>) {
-    let socket = Rc::new(socket);
+async fn serve_udp(socket: Rc<UdpSocket>, context: Rc<Context>) {
     let forwarded = Arc::new(Semaphore::new(FORWARDED));
     let mut buffer = vec![0; LONGEST];
     loop {
@@ -126,7 +140,7 @@ async fn serve_udp(socket: UdpSocket, context: Rc<Context>) {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, context: Rc<Context>) {
+async fn serve_tcp(listener: Rc<TcpListener>, context: Rc<Context>) {
     // Dropping it closes the connections.
     let mut connections = JoinSet::new();
     loop {

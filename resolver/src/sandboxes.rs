@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 
 use dns::{Folder, SandboxFile};
@@ -14,6 +15,7 @@ use netfilter::DnsRedirection;
 
 use crate::listener::{Listener, Sockets};
 use crate::networks::Networks;
+use crate::upgrade::Inherited;
 
 /// Where containers ask.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -35,8 +37,10 @@ pub(crate) struct Sandboxes {
     attachments: HashMap<String, SandboxFile>,
     /// By the inode of the network namespace.
     open: HashMap<u64, OpenSandbox>,
-    /// Containers that an older version has connected ask there, and those with a loopback device of their own.
+    /// Containers that 1d1cf5d has connected ask there, and those with a loopback device of their own.
     gateways: HashMap<IpAddr, Listener>,
+    /// The sockets of the previous resolver, until all sandboxes were opened.
+    inherited: Inherited,
 }
 
 /// A sandbox in which questions are answered.
@@ -49,15 +53,28 @@ struct OpenSandbox {
     /// The file names of its networks.
     networks: Rc<RefCell<Vec<String>>>,
     /// The sockets. None if another program answers there.
-    _listeners: Vec<Listener>,
+    listeners: Vec<Listener>,
     /// The redirected addresses. `None` if the kernel cannot redirect them.
     redirected: Option<BTreeSet<IpAddr>>,
 }
 
 impl Sandboxes {
-    pub(crate) fn new(folder: Folder) -> Self {
+    pub(crate) fn new(folder: Folder, inherited: Inherited) -> Self {
         let networks = Rc::new(Networks::new(Folder::unlocked()));
-        Self { folder, networks, attachments: HashMap::new(), open: HashMap::new(), gateways: HashMap::new() }
+        Self {
+            folder,
+            networks,
+            attachments: HashMap::new(),
+            open: HashMap::new(),
+            gateways: HashMap::new(),
+            inherited,
+        }
+    }
+
+    /// The sockets at which queries arrive.
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let in_sandboxes = self.open.values().flat_map(|sandbox| &sandbox.listeners);
+        in_sandboxes.chain(self.gateways.values()).flat_map(Listener::descriptors)
     }
 
     /// Whether no container is left.
@@ -69,6 +86,7 @@ impl Sandboxes {
 
     /// Opens and closes sockets as the files say. Returns what failed.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
+        self.close_deleted();
         let mut tags: BTreeSet<String> = self.attachments.keys().cloned().collect();
         match self.folder.list_sandboxes() {
             Ok(listed) => tags.extend(listed),
@@ -76,6 +94,7 @@ impl Sandboxes {
         }
         let failed = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
+        self.inherited = Inherited::default();
         failed
     }
 
@@ -116,7 +135,8 @@ impl Sandboxes {
         }
         let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
         let redirected: BTreeSet<IpAddr> = std::iter::once(IpAddr::V4(RESOLVER)).chain(servers).collect();
-        if let Some(open) = self.open.get_mut(&file.inode) {
+        // Without sockets, it is opened again: the other DNS server may have ended.
+        if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
             *open.networks.borrow_mut() = networks;
             let Some(known) = &mut open.redirected else { return Ok(()) };
             // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
@@ -124,7 +144,7 @@ impl Sandboxes {
             *known = redirected;
             return Ok(());
         }
-        let open = OpenSandbox::open(file, &path, redirected, networks, &self.networks)?;
+        let open = OpenSandbox::open(file, &path, redirected, networks, &self.networks, &mut self.inherited)?;
         self.open.insert(file.inode, open);
         Ok(())
     }
@@ -142,7 +162,7 @@ impl Sandboxes {
         for (address, names) in networks {
             if let Some(listener) = self.gateways.get(&address) {
                 listener.set_networks(names);
-            } else if let Ok(sockets) = Sockets::bind(SocketAddr::new(address, DNS_PORT))
+            } else if let Ok(sockets) = Sockets::bind(SocketAddr::new(address, DNS_PORT), &mut self.inherited)
                 && let Ok(listener) = sockets.listen(Rc::new(RefCell::new(names)), &self.networks)
             {
                 self.gateways.insert(address, listener);
@@ -155,8 +175,12 @@ impl Sandboxes {
         let file = self.attachments.get(tag).ok_or("the resolver does not know the container")?;
         let open = self.open.get(&file.inode);
         let open = open.ok_or_else(|| format!("the resolver has no socket in {}", file.path))?;
-        let Some(redirected) = &open.redirected else { return Ok(()) };
         let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
+        if open.listeners.is_empty() && !in_sandbox(&path, has_other_resolver)? {
+            return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
+        }
+
+        let Some(redirected) = &open.redirected else { return Ok(()) };
         let complete = in_sandbox(&path, || DnsRedirection::exists(redirected))?.map_err(|error| error.to_string())?;
         if complete { Ok(()) } else { Err(format!("the firewall rule for DNS questions is missing in {}", file.path)) }
     }
@@ -184,9 +208,10 @@ impl OpenSandbox {
         addresses: BTreeSet<IpAddr>,
         networks: Vec<String>,
         all: &Rc<Networks>,
+        inherited: &mut Inherited,
     ) -> Result<Self, String> {
         let networks = Rc::new(RefCell::new(networks));
-        let open_sockets = || in_sandbox(path, || open_sockets(&addresses));
+        let mut open_sockets = || in_sandbox(path, || open_sockets(&addresses, inherited));
         let mut opened = open_sockets()?;
         if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
             bring_up_loopback(path)?;
@@ -199,7 +224,7 @@ impl OpenSandbox {
         let listeners = sockets.into_iter().map(listen).collect::<io::Result<_>>();
         let listeners = listeners.map_err(|error| format!("cannot use the sockets in {}: {error}", file.path))?;
         let (file, is_visible) = (file.clone(), file.is_at(&file.path));
-        Ok(Self { file, is_visible, abandoned: 0, networks, _listeners: listeners, redirected })
+        Ok(Self { file, is_visible, abandoned: 0, networks, listeners, redirected })
     }
 }
 
@@ -215,18 +240,20 @@ fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
 }
 
 /// Opens the sockets in the network namespace of this thread. Also returns whether questions to `addresses` are redirected to them.
-fn open_sockets(addresses: &BTreeSet<IpAddr>) -> io::Result<(Vec<Sockets>, bool)> {
-    if has_other_resolver() {
+fn open_sockets(addresses: &BTreeSet<IpAddr>, inherited: &mut Inherited) -> io::Result<(Vec<Sockets>, bool)> {
+    let has_inherited = inherited.has_socket_at(RESOLVER.into());
+    if !has_inherited && has_other_resolver() {
         return Ok((Vec::new(), false));
     }
-    let mut sockets = vec![Sockets::bind((RESOLVER, PORT).into())?];
-    // Without IPv6, nobody asks there.
-    sockets.extend(Sockets::bind((Ipv6Addr::LOCALHOST, PORT).into()));
+
+    let mut sockets = vec![Sockets::bind((RESOLVER, PORT).into(), inherited)?];
+    // Without IPv6, no query arrives there.
+    sockets.extend(Sockets::bind((Ipv6Addr::LOCALHOST, PORT).into(), inherited));
     if DnsRedirection::set(addresses, PORT).is_ok() {
         return Ok((sockets, true));
     }
     // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all addresses.
-    Ok((vec![Sockets::bind((RESOLVER, DNS_PORT).into())?], false))
+    Ok((vec![Sockets::bind((RESOLVER, DNS_PORT).into(), inherited)?], false))
 }
 
 /// Brings up `lo` in a sandbox. Container runtimes do it, but `ip netns add` does not.
@@ -252,8 +279,14 @@ fn redirect(path: &str, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a program already listens on 127.0.0.11 in this network namespace, as Docker's resolver does in its containers.
+/// Whether another DNS server listens on 127.0.0.11 in this network namespace, as Docker's does: a socket has this
+/// address and no peer. Where queries are redirected to this resolver, such a socket is that of a client.
 fn has_other_resolver() -> bool {
-    let local = format!(" {:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
-    fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default().contains(&local)
+    let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
+    let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
+    let has_socket = sockets.lines().any(|line| {
+        let mut columns = line.split_whitespace().skip(1);
+        columns.next().is_some_and(|local| local.starts_with(&address)) && columns.next() == Some("00000000:0000")
+    });
+    has_socket && !DnsRedirection::exists(&BTreeSet::new()).unwrap_or_default()
 }

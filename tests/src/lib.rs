@@ -26,6 +26,7 @@ mod chain;
 pub mod cluster;
 mod conf;
 pub mod connectivity;
+pub mod daemons;
 pub mod del_tests;
 mod dns;
 mod features;

@@ -62,16 +62,29 @@ impl Plugins {
         Self { folder: folder.into() }
     }
 
-    /// The plugins of the latest released version, in the folder `CNM_RELEASED`.
+    /// The binaries of a released commit, in the directory `CNM_RELEASED`.
     ///
     /// # Panics
     /// If it is not set.
     #[must_use]
     #[track_caller]
-    pub fn released() -> Self {
-        let folder = env::var_os("CNM_RELEASED")
-            .expect("CNM_RELEASED is not set; set it to the folder that scripts/released prints");
-        Self { folder: folder.into() }
+    pub fn released(commit: &str) -> Self {
+        let releases = env::var_os("CNM_RELEASED")
+            .expect("CNM_RELEASED is not set; set it to the directory that scripts/released prints");
+        Self { folder: Path::new(&releases).join(commit) }
+    }
+
+    /// Copies the binaries to a directory of a host, as `cargo install` leaves them.
+    ///
+    /// # Panics
+    /// If one is missing.
+    #[track_caller]
+    pub fn copy_to(&self, host: &crate::Namespace, directory: &str) {
+        let programs = ["cnm", "cnm-resolver", "overlay-agent"].map(|program| (program, program));
+        for (program, name) in programs.into_iter().chain([("bridge", "cnm-plugins")]) {
+            host.write_file(&format!("{directory}/{name}"), fs::read(self.program(program)).expect("read a binary"));
+            host.run(&format!("chmod 755 {directory}/{name}"));
+        }
     }
 
     /// Whether these are the reference plugins.

@@ -1,6 +1,7 @@
-//! The arguments of `rm`, `prune` and `repair`.
+//! The arguments of `rm`, `prune`, `repair` and `install`.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;
@@ -58,4 +59,24 @@ pub(crate) struct RepairArguments {
     /// Check no container, only make this host publish the ports of overlays with the option ingress, and forget those that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,
+}
+
+/// The arguments of `install`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct InstallArguments {
+    /// Directory for the plugins
+    #[arg(value_name = "DIRECTORY", default_value = "/opt/cni/bin")]
+    pub(crate) plugin_dir: PathBuf,
+    /// Directory for cnm and overlay-agent
+    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
+    pub(crate) bin_dir: PathBuf,
+    /// Directory for podman's network drivers
+    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/libexec/netavark")]
+    pub(crate) driver_dir: PathBuf,
+    /// Directory for systemd units
+    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/lib/systemd/system")]
+    pub(crate) unit_dir: PathBuf,
+    /// Install below this directory, like DESTDIR, and change nothing that runs
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) root: Option<PathBuf>,
 }

@@ -23,7 +23,7 @@ use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{ArgValueCandidates, Shell};
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
-pub(crate) use maintenance::{PruneArguments, RemoveArguments, RepairArguments};
+pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments};
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -87,12 +87,13 @@ pub(crate) enum Command {
     Completion { shell: Shell },
     /// Put the plugins where container runtimes search for them, and the drivers where podman does
     ///
-    /// Use it after `cargo install`, and after each upgrade, then run `cnm repair`.
-    Install {
-        /// Directory for the plugins
-        #[arg(default_value = "/opt/cni/bin")]
-        folder: PathBuf,
-    },
+    /// Use it after `cargo install`. It is also the whole upgrade: it ends with `cnm upgrade`.
+    Install(InstallArguments),
+    /// Switch daemons and running containers to the installed version
+    ///
+    /// Reloads systemd, replaces each running daemon whose binary was replaced, and runs `cnm repair`. Containers stay
+    /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by hand.
+    Upgrade,
     /// Write the manual pages to a directory
     #[command(hide = true)]
     Man { directory: PathBuf },

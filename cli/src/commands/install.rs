@@ -1,61 +1,101 @@
-//! `cnm install`: puts the programs where container runtimes and systemd search for them.
+//! `cnm install`: puts the binaries where container runtimes and systemd search for them.
 
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni::{Code, Error};
+use libcni::runtime::{Runtime, own_plugins};
+use networks::privileges::require_root;
+use networks::store::podman::DRIVERS;
 use serde_json::json;
+use system::file::{self, Access, Durability, is_same_file};
 use system::process::{Call, run};
 
+use super::upgrade::upgrade;
+use crate::arguments::InstallArguments;
 use crate::output::Output;
-use libcni::runtime::own_plugins;
-use networks::store::podman::DRIVERS;
 
-/// Where podman 5 searches for network drivers.
-const DRIVER_DIRECTORY: &str = "/usr/local/libexec/netavark";
-const UNIT_DIRECTORY: &str = "/usr/local/lib/systemd/system";
-
-/// Installs the plugins in `directory`, the drivers for podman 5, and the units of overlay-agent and of Docker's driver.
+/// Installs the plugins, the commands, podman's drivers and the systemd `units`, and switches the host to them.
 ///
 /// # Errors
-/// If the executable of the plugins is not beside `cnm`, or a file cannot be written.
-pub(crate) fn install(folder: &Path, units: &[(&str, &str)]) -> Result<Output, Error> {
-    let plugins = own_plugins().map_err(|error| failed(folder, &error))?;
-    let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) });
-    let listed = listed.map_err(|error| {
-        Error::new(Code::Io, format!("cannot execute {}: {error}", plugins.display())).with_details(
-            "`make install` installs the plugins of a `make`; Debian's package has installed them already",
-        )
-    })?;
-    let names = String::from_utf8_lossy(&listed.stdout).into_owned();
+/// If the binary of the plugins is not beside `cnm`, or a file cannot be written.
+pub(crate) fn install(
+    runtime: &Runtime,
+    arguments: &InstallArguments,
+    units: &[(&str, &str)],
+) -> Result<Output, Error> {
+    let InstallArguments { plugin_dir, bin_dir, driver_dir, unit_dir, root } = arguments;
+    if root.is_none() {
+        require_root()?;
+    }
+    let [plugin_dir, bin_dir, driver_dir, unit_dir] = [plugin_dir, bin_dir, driver_dir, unit_dir].map(|directory| {
+        root.as_ref()
+            .map_or_else(|| directory.clone(), |root| root.join(directory.strip_prefix("/").unwrap_or(directory)))
+    });
+
+    let (plugins, names) = find_plugins()?;
     let names: Vec<&str> = names.split_whitespace().collect();
-    let (drivers, driver_names) = (Path::new(DRIVER_DIRECTORY), DRIVERS.map(|(name, _)| name));
-    link(&plugins, folder, &names).map_err(|error| failed(folder, &error))?;
-    // The plugin `dnsname` searches for it beside the plugins.
-    let resolver = dns::PROGRAM;
-    link(&plugins.with_file_name(resolver), folder, &[resolver]).map_err(|error| failed(folder, &error))?;
-    link(&plugins.with_file_name("cnm"), drivers, &driver_names).map_err(|error| failed(drivers, &error))?;
-    let unit_directory = Path::new(UNIT_DIRECTORY);
-    let write = |(name, text): &(&str, &str)| fs::write(unit_directory.join(name), text);
-    let written = fs::create_dir_all(unit_directory).and_then(|()| units.iter().try_for_each(write));
-    written.map_err(|error| failed(unit_directory, &error))?;
-    let units: Vec<String> = units.iter().map(|(name, _)| format!("{UNIT_DIRECTORY}/{name}")).collect();
-    let lines = [
-        format!("{}: {}", folder.display(), names.join(" ")),
-        format!("{DRIVER_DIRECTORY}: {}", driver_names.join(" ")),
-        units.join("\n"),
-    ];
-    Ok(Output::new(
-        lines.join("\n") + "\n",
+    let driver_names = DRIVERS.map(|(name, _)| name);
+    // The plugin `dnsname` searches for the resolver beside the plugins. It comes first, because a plugin needs the
+    // resolver of its version.
+    link(&plugins.with_file_name(dns::PROGRAM), &plugin_dir, &[dns::PROGRAM])?;
+    link(&plugins, &plugin_dir, &names)?;
+    link(&plugins.with_file_name("cnm"), &driver_dir, &driver_names)?;
+    for command in ["cnm", "overlay-agent"] {
+        // `cargo install` may have put it there, or left out the agent.
+        let source = plugins.with_file_name(command);
+        if source.exists() && !is_same_file(&source, &bin_dir.join(command)) {
+            link(&source, &bin_dir, &[command])?;
+        }
+    }
+
+    let mut unit_files = Vec::new();
+    for (name, text) in units {
+        let path = unit_dir.join(name);
+        file::replace(&path, &unit_dir.join(".cnm-new"), text.as_bytes(), Access::Public, Durability::Synced)
+            .map_err(|error| failed(&path, &error))?;
+        unit_files.push(path.display().to_string());
+    }
+
+    let mut output = Output::new(
+        format!(
+            "{}: {}\n{}: {}\n{}\n",
+            plugin_dir.display(),
+            names.join(" "),
+            driver_dir.display(),
+            driver_names.join(" "),
+            unit_files.join("\n")
+        ),
         json!({
-            "plugins": {"folder": folder, "names": names},
-            "drivers": {"folder": drivers, "names": driver_names},
-            "unit": units[0],
-            "units": units,
+            "plugins": {"folder": plugin_dir, "names": names},
+            "drivers": {"folder": driver_dir, "names": driver_names},
+            "unit": unit_files[0],
+            "units": unit_files,
         }),
-    ))
+    );
+    if root.is_none() {
+        let path = format!("{}:{}", plugin_dir.display(), runtime.path);
+        let upgraded = upgrade(&Runtime { path, ..runtime.clone() })?;
+        output.text.push_str(&upgraded.text);
+        output.json["upgrade"] = upgraded.json;
+    }
+    Ok(output)
+}
+
+/// The binary with all plugins, and their names.
+fn find_plugins() -> Result<(PathBuf, String), Error> {
+    let mut plugins = own_plugins().map_err(|error| Error::internal(format!("the path of cnm is unknown: {error}")))?;
+    if !plugins.exists() && plugins.with_file_name("host-local").exists() {
+        // `make` creates only the links with the names of the plugins.
+        plugins.set_file_name("host-local");
+    }
+    let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) }).map_err(|error| {
+        Error::new(Code::Io, format!("cannot execute {}: {error}", plugins.display()))
+            .with_details("run the cnm that is beside the new plugins; a package has installed them already")
+    })?;
+    Ok((plugins, String::from_utf8_lossy(&listed.stdout).into_owned()))
 }
 
 fn failed(path: &Path, error: &io::Error) -> Error {
@@ -66,16 +106,21 @@ fn failed(path: &Path, error: &io::Error) -> Error {
 ///
 /// Existing files are replaced by a rename. So a runtime that starts a plugin gets the old or the new file, and never the error "text
 /// file busy".
-fn link(program: &Path, folder: &Path, names: &[&str]) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
-    let (new, fresh) = (folder.join(".cnm-new"), folder.join(".cnm-link"));
-    for left_by_a_killed_process in [&new, &fresh] {
-        // They may be links to the installed programs, which must not be written to. Ignore errors: usually there are none.
-        let _ = fs::remove_file(left_by_a_killed_process);
-    }
-    fs::copy(program, &new)?;
-    fs::set_permissions(&new, Permissions::from_mode(0o755))?;
-    let link = |name: &&str| fs::hard_link(&new, &fresh).and_then(|()| fs::rename(&fresh, folder.join(name)));
-    let linked = names.iter().try_for_each(link);
-    fs::remove_file(&new).and(linked)
+fn link(program: &Path, directory: &Path, names: &[&str]) -> Result<(), Error> {
+    let (copy, new_link) = (directory.join(".cnm-new"), directory.join(".cnm-link"));
+    let install = || {
+        fs::create_dir_all(directory)?;
+        // A killed process may have left links to the installed binaries, which must not be written to.
+        file::remove(&copy).and(file::remove(&new_link))?;
+        fs::copy(program, &copy)?;
+        fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
+        fs::File::open(&copy)?.sync_all()?;
+
+        for name in names {
+            fs::hard_link(&copy, &new_link)?;
+            fs::rename(&new_link, directory.join(name))?;
+        }
+        Ok(())
+    };
+    install().and(file::remove(&copy)).map_err(|error| failed(directory, &error))
 }

@@ -9,3 +9,4 @@ pub(crate) mod prune;
 pub(crate) mod repair;
 pub(crate) mod sandbox;
 pub(crate) mod status;
+pub(crate) mod upgrade;

@@ -2,7 +2,7 @@
 
 use cni::{Code, Error};
 use libcni::cache::{Attachment, NetnsState};
-use libcni::configuration::{NetworkConfig, find_network};
+use libcni::configuration::{NetworkConfig, find_exact_network};
 use libcni::id::short_id;
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
@@ -111,7 +111,7 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 /// # Errors
 /// An error without a message if there is no such network.
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
-    match find_network(&store::networks(runtime)?, argument) {
+    match find_exact_network(&store::networks(runtime)?, argument) {
         Some(network) => Ok(Output::new(String::new(), json!({"name": network.name}))),
         None => Err(Error::config("")),
     }

@@ -6,14 +6,9 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use model::KernelError;
-use nix::sys::signal::Signal;
-use system::running::RunningProcess;
-
-/// How long the kernel may need to end a killed process.
-const END_LIMIT: Duration = Duration::from_secs(10);
+use system::running::{RunningProcess, Signal};
 
 /// The folder of a network. `None` if podman's plugin does not serve it.
 fn folder(network: &str) -> Option<PathBuf> {
@@ -32,7 +27,7 @@ pub(crate) fn names(network: &str) -> Vec<String> {
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
     let Some(folder) = folder(network) else { return Ok(()) };
     let stop = || {
-        process(&folder)?.map_or(Ok(()), |process| process.kill(END_LIMIT))?;
+        process(&folder)?.map_or(Ok(()), |process| process.end(Signal::SIGKILL))?;
         fs::remove_dir_all(&folder)
     };
     stop().map_err(|error| KernelError::io(format!("stop the dnsmasq of {}", folder.display()), &error))

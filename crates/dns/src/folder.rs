@@ -1,22 +1,23 @@
 //! Reads and writes the files in `/run/cnm-dns`: what `cnm-resolver` knows about networks and sandboxes.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use model::{KernelError, OwnerTag};
-use system::file::file_names;
+use system::file::{self, Access, Durability, file_names};
 use system::lock::lock_dns;
 
 use crate::network_file::NetworkFile;
-use crate::older_server;
 use crate::sandbox_file::SandboxFile;
 
 /// The folder with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
 /// The end of the file name of an internal network. Questions of containers that are only in such networks are not forwarded.
 const INTERNAL: &str = "%int";
+/// The file among those of the networks to which aardvark-dns, which 1d1cf5d ran, writes its process id.
+pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
 /// If the name of a network is longer, its file is named by a hash, because Linux limits file names to 255 bytes.
 const MAX_NAME: usize = 200;
 
@@ -107,7 +108,7 @@ impl Folder {
     /// If the folder cannot be read.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
         let name = |file: String| file.strip_suffix(INTERNAL).map(str::to_owned).unwrap_or(file);
-        Ok(list(&self.networks())?.into_iter().filter(|file| file != older_server::PID_FILE).map(name).collect())
+        Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
     /// The attachments whose sandboxes ask the resolver.
@@ -127,7 +128,7 @@ impl Folder {
     }
 
     pub(crate) fn write_sandbox(&self, tag: &str, file: &SandboxFile) -> Result<(), KernelError> {
-        self.replace(&self.sandboxes().join(tag), &file.to_string())
+        replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
     }
 
     pub(crate) fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
@@ -155,7 +156,7 @@ impl Folder {
         if content.file.is_unused() {
             remove(&path)?;
         } else {
-            self.replace(&path, &content.file.to_string())?;
+            replace(&path, &self.temporary(), &content.file.to_string())?;
         }
         remove(&self.network(network, !content.internal))
     }
@@ -170,19 +171,30 @@ impl Folder {
         self.root.join("new")
     }
 
-    /// Creates or replaces a file atomically.
-    fn replace(&self, path: &Path, text: &str) -> Result<(), KernelError> {
-        self.replace_by(&self.temporary(), path, text)
+    /// The lines of all containers of a network on other hosts.
+    #[must_use]
+    pub fn remote_lines(&self, network: &str) -> String {
+        let files = self.remote_hosts(network).unwrap_or_default();
+        // A file that was deleted meanwhile has no lines.
+        files.iter().filter_map(|host| read(&self.host(network, *host)).ok().flatten()).collect()
     }
 
-    /// Like [`Folder::replace`], with another path for the file until it is complete.
-    pub(crate) fn replace_by(&self, temporary: &Path, path: &Path, text: &str) -> Result<(), KernelError> {
-        let write = || fs::write(temporary, text).and_then(|()| fs::rename(temporary, path));
-        let written = match write() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create().and_then(|()| write()),
-            other => other,
-        };
-        written.map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+    pub(crate) fn host(&self, network: &str, host: IpAddr) -> PathBuf {
+        self.hosts_of(&file_name(network)).join(host.to_string())
+    }
+
+    /// The hosts that have a file in a network.
+    pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
+        Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// Writes the file of a host, or deletes it if the host has no container with a name.
+    pub(crate) fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
+        let path = self.host(network, host);
+        if text.is_empty() {
+            return remove(&path);
+        }
+        replace(&path, &self.root.join("new-host"), text)
     }
 
     /// Creates the folders. Only root can open their files, because every process that can open a file can lock it.
@@ -190,13 +202,16 @@ impl Folder {
     /// # Errors
     /// If one cannot be created.
     pub fn create(&self) -> io::Result<()> {
-        [self.networks(), self.sandboxes(), self.hosts()].iter().try_for_each(|folder| create(folder))
+        [self.networks(), self.sandboxes(), self.hosts()]
+            .iter()
+            .try_for_each(|path| file::create_directory(path, Access::Private, Durability::Volatile))
     }
 }
 
-/// Creates a folder that only root can open.
-pub(crate) fn create(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+/// Creates or replaces a file atomically.
+fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
+    file::replace(path, temporary, text.as_bytes(), Access::Private, Durability::Volatile)
+        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
 pub(crate) fn read(path: &Path) -> Result<Option<String>, KernelError> {

@@ -8,10 +8,10 @@
 mod dnsmasq;
 mod folder;
 mod network_file;
-mod older_server;
 mod remote;
 mod resolver;
 mod sandbox_file;
+mod upgrade;
 
 use std::net::IpAddr;
 
@@ -20,7 +20,7 @@ use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 pub use folder::Folder;
 use folder::{Network, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
-pub use resolver::{OK, PROGRAM};
+pub use resolver::{OK, PROGRAM, UNKNOWN_REQUEST, close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
 
 /// The DNS server of this host's containers.
@@ -66,8 +66,8 @@ impl DnsServer for HostDns {
         }
         let tag = owner.tag().to_string();
         let answer = resolver::ask(&folder, &format!("check {tag}"))?;
-        // A container that an older version has connected asks the older version's server until REPAIR.
-        if folder.read_sandbox(&tag)?.is_none() && (answer.is_some() || older_server::is_running(&folder)?) {
+        // A container that 1d1cf5d has connected asks aardvark-dns until REPAIR.
+        if folder.read_sandbox(&tag)?.is_none() && (answer.is_some() || upgrade::is_aardvark_running(&folder)?) {
             return Ok(None);
         }
         let not_running = || format!("{PROGRAM} is not running; `cnm repair` starts it");
@@ -126,10 +126,10 @@ fn remove_entries(
         }
     }
     if folder.list_networks()?.is_empty() {
-        older_server::stop(&folder)?;
+        upgrade::stop_aardvark(&folder)?;
         folder::remove(&folder.log())?;
     } else {
-        older_server::reload(&folder)?;
+        upgrade::reload_aardvark(&folder)?;
     }
     if requests.is_empty() {
         // An earlier DEL may have been killed before its request.

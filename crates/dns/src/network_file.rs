@@ -1,4 +1,4 @@
-//! Parses and prints the file with the names of a network's containers. It has the format of aardvark-dns, which older versions ran.
+//! Parses and prints the file with the names of a network's containers. It has the format of aardvark-dns, which 1d1cf5d ran.
 //!
 //! The first line has the host's addresses in the network, where containers can also ask, and after a space the DNS servers to which
 //! questions are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6 NAMES`, with commas between

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 use model::KernelError;
 
-use crate::folder::{Folder, create, file_name, list, read, remove, remove_with};
-use crate::network_file::{RemoteEntry, host_of};
-use crate::older_server;
+use crate::folder::{Folder, file_name, list, read, remove_with};
+use crate::network_file::RemoteEntry;
+use crate::upgrade;
 
 /// The lines of a host's file: id and addresses of a container, and its names.
 type Lines = BTreeMap<String, String>;
@@ -24,14 +23,6 @@ impl Folder {
     /// If they cannot be read.
     pub fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
-    }
-
-    /// The lines of all containers of a network on other hosts.
-    #[must_use]
-    pub fn remote_lines(&self, network: &str) -> String {
-        let files = self.remote_hosts(network).unwrap_or_default();
-        // A file that was deleted meanwhile has no lines.
-        files.iter().filter_map(|host| read(&self.host(network, *host)).ok().flatten()).collect()
     }
 
     /// Replaces the containers of a network on other hosts. Earlier ones stay if `keeps` returns true for the tunnel address of their
@@ -57,7 +48,7 @@ impl Folder {
                 self.write_host(network, host, &text_of(&lines))?;
             }
         }
-        older_server::set_remote(self, network)
+        upgrade::copy_remote_for_aardvark(self, network)
     }
 
     /// Replaces some containers of a network on other hosts: `old` by `new`.
@@ -83,7 +74,7 @@ impl Folder {
             self.write_host(network, host, &text)?;
         }
         // After the server has ended, the next call of `set_remote` removes its lines.
-        if older_server::is_running(self)? { older_server::set_remote(self, network) } else { Ok(()) }
+        if upgrade::is_aardvark_running(self)? { upgrade::copy_remote_for_aardvark(self, network) } else { Ok(()) }
     }
 
     /// Removes the containers on other hosts from all networks except these.
@@ -97,51 +88,9 @@ impl Folder {
         unused.try_for_each(|name| remove_with(|path| fs::remove_dir_all(path), &self.hosts_of(name)))
     }
 
-    /// Takes over the files of the first versions, which had one for each network.
-    ///
-    /// # Errors
-    /// If a file cannot be read, written or deleted.
-    pub fn take_over_remote(&self) -> Result<(), KernelError> {
-        let folder = self.path().join("remote");
-        for network in list(&folder)? {
-            let text = read(&folder.join(&network))?.unwrap_or_default();
-            let mut hosts: BTreeMap<IpAddr, Lines> = BTreeMap::new();
-            for line in text.lines() {
-                if let Some(host) = host_of(line) {
-                    hosts.entry(host).or_default().extend(key_and_names(line));
-                }
-            }
-            for (host, lines) in hosts {
-                self.write_host(&network, host, &text_of(&lines))?;
-            }
-            remove(&folder.join(&network))?;
-        }
-        remove_with(|path| fs::remove_dir(path), &folder)
-    }
-
-    fn host(&self, network: &str, host: IpAddr) -> PathBuf {
-        self.hosts_of(&file_name(network)).join(host.to_string())
-    }
-
-    /// The hosts that have a file in a network.
-    fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
-        Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
-    }
-
     fn read_host(&self, network: &str, host: IpAddr) -> Result<Lines, KernelError> {
         let text = read(&self.host(network, host))?.unwrap_or_default();
         Ok(text.lines().filter_map(key_and_names).collect())
-    }
-
-    /// Writes the file of a host, or deletes it if the host has no container with a name.
-    fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
-        let path = self.host(network, host);
-        if text.is_empty() {
-            return remove(&path);
-        }
-        let folder = self.hosts_of(&file_name(network));
-        create(&folder).map_err(|error| KernelError::io(format!("create {}", folder.display()), &error))?;
-        self.replace_by(&self.path().join("new-host"), &path, text)
     }
 }
 
@@ -217,20 +166,6 @@ mod tests {
             assert_eq!(lines(folder).len(), 2);
             folder.remove_remote_except(["other"]).unwrap();
             assert_eq!(list(&folder.hosts()).unwrap(), [""; 0]);
-        });
-    }
-
-    /// Released versions had one file for each network, with the lines of all hosts.
-    #[test]
-    fn files_of_released_versions_are_taken_over() {
-        in_new_folder(|folder| {
-            folder.take_over_remote().unwrap();
-            let old = folder.path().join("remote");
-            fs::create_dir_all(&old).unwrap();
-            let text = "@192.0.2.2/one 10.1.2.2  a,b\n@fd00:2::3/two  fd00::2 c\n";
-            fs::write(old.join("web"), text).unwrap();
-            folder.take_over_remote().unwrap();
-            assert_eq!((folder.remote_lines("web").as_str(), old.exists()), (text, false));
         });
     }
 }

@@ -1,34 +1,36 @@
 //! Starts `cnm-resolver`, and sends requests to it.
 //!
-//! A request is a line of text. The answer is `ok`, or what is wrong.
-//! - `update TAG`: open or close the sockets in the sandbox of an attachment, as its file says. Without a tag, in all sandboxes. If no
-//!   container is left, the resolver ends.
-//! - `check TAG`: are the sockets open, and do questions reach them?
+//! A request is a line of text. The response is `ok`, or what is wrong.
+//! - `update TAG`: open or close the sockets in the sandbox of an attachment, as its file says. Without a tag, in all
+//!   sandboxes. If no container is left, the resolver ends.
+//! - `add TAG`: like `update TAG`. The resolver of 22bfaad does not know it, and is replaced then.
+//! - `check TAG`: are the sockets open, and do queries reach them?
 //! - `ready`: answered when the sockets in all sandboxes are open.
+//! - `version`: like `ready`. The resolver of 22bfaad does not know it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::KernelError;
-use system::process::{own_path, start_daemon};
+use system::daemon::Daemon;
+use system::process::own_path;
 use system::programs;
 
 use crate::folder::Folder;
-use crate::older_server;
+use crate::upgrade;
 
-/// The name of the program.
+/// The name of the binary.
 pub const PROGRAM: &str = "cnm-resolver";
-/// The answer if all is well.
+/// The response if all is well.
 pub const OK: &str = "ok";
-/// This folder exists if systemd runs (`sd_booted(3)`).
-const SYSTEMD: &str = "/run/systemd/system";
-/// How long the resolver may need to start, or to answer. With 1,000 sandboxes it needs half a second.
-const LIMIT: Duration = Duration::from_secs(20);
-const INTERVAL: Duration = Duration::from_millis(1);
+/// The prefix of the response to a request that the resolver does not know.
+pub const UNKNOWN_REQUEST: &str = "unknown request";
+/// How long the resolver may need for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Finds the program: beside the plugins, or where other programs are.
 pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
@@ -44,7 +46,7 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 pub(crate) fn ask(folder: &Folder, request: &str) -> Result<Option<String>, KernelError> {
     let exchange = || -> io::Result<Option<String>> {
         let mut stream = UnixStream::connect(folder.socket())?;
-        stream.set_read_timeout(Some(LIMIT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
         stream.shutdown(Shutdown::Write)?;
         let mut answer = String::new();
@@ -68,83 +70,40 @@ pub(crate) fn ask(folder: &Folder, request: &str) -> Result<Option<String>, Kern
     }
 }
 
+/// Like [`ask`], but also `None` if the resolver is that of 22bfaad.
+fn ask_current(folder: &Folder, request: &str) -> Result<Option<String>, KernelError> {
+    Ok(ask(folder, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
+}
+
 /// Makes the resolver open the sockets of an attachment. Starts it if it is not running.
 pub(crate) fn update(folder: &Folder, tag: &str) -> Result<(), KernelError> {
-    let request = format!("update {tag}");
-    let mut answer = ask(folder, &request)?;
-    if answer.is_none() {
-        start(folder)?;
-        answer = ask(folder, &request)?;
+    let request = format!("add {tag}");
+    let mut response = ask_current(folder, &request)?;
+    if response.is_none() {
+        start_resolver(&find_program()?)?;
+        response = ask(folder, &request)?;
     }
-    match answer.as_deref() {
+    match response.as_deref() {
         Some(OK) => Ok(()),
         Some(error) => Err(KernelError::other("answer DNS questions in the sandbox", error)),
         None => Err(KernelError::other(format!("ask {PROGRAM}"), "it has ended")),
     }
 }
 
-/// Starts the resolver, and waits until it accepts requests.
-fn start(folder: &Folder) -> Result<(), KernelError> {
-    let program = find_program()?;
-    older_server::stop(folder)?;
-    let log = folder.log();
-    let failed = |error: &io::Error| KernelError::io(format!("start {PROGRAM}"), error);
-    for command in commands(&program) {
-        let log = File::create(&log).map_err(|error| failed(&error))?;
-        if run(folder, &command, log).map_err(|error| failed(&error))? {
-            return Ok(());
-        }
-    }
-    let text = fs::read_to_string(&log).unwrap_or_default();
-    Err(KernelError::other(format!("start {PROGRAM}"), text.trim()))
-}
-
-/// The commands that can start the resolver, the best first.
+/// Starts the resolver, and waits until it accepts requests. It takes over from that of an earlier release.
 ///
-/// systemd ends all processes of a session or service with it. So the resolver needs a unit of its own. A service is also started again
-/// if it was killed. But it is in the namespaces of systemd, so from other namespaces, and for rootless containers, only a scope is
-/// possible.
-fn commands(program: &Path) -> Vec<Vec<String>> {
-    let direct = vec![program.to_string_lossy().into_owned()];
-    let Some(systemd_run) =
-        Path::new(SYSTEMD).exists().then(|| programs::find("systemd-run", "systemd").ok()).flatten()
-    else {
-        return vec![direct];
-    };
-    let namespace = |process: &str, kind: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
-    let is_systemds = |kind: &str| namespace("self", kind).is_some_and(|own| Some(own) == namespace("1", kind));
-    let unit = format!("--unit={PROGRAM}-{}", std::process::id());
-    let options: &[&str] = if ["mnt", "net", "pid", "user"].into_iter().all(is_systemds) {
-        &["--quiet", "--collect", &unit, "--property=Restart=on-failure", "--property=LimitNOFILE=524288"]
-    } else if is_rootless() {
-        &["--quiet", "--user", "--scope"]
-    } else {
-        &["--quiet", "--scope"]
-    };
-    let in_unit = std::iter::once(systemd_run.to_string_lossy().into_owned());
-    let in_unit = in_unit.chain(options.iter().map(|option| (*option).to_owned())).chain(direct.clone()).collect();
-    vec![in_unit, direct]
+/// # Errors
+/// If it does not start.
+pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
+    let folder = Folder::unlocked();
+    upgrade::stop_aardvark(&folder)?;
+    Daemon { name: PROGRAM, program, arguments: &[], log: &folder.log() }
+        .start(|| matches!(ask_current(&folder, "version"), Ok(Some(_))))
+        .map_err(|error| KernelError::io(format!("start {PROGRAM}"), &error))
 }
 
-/// Whether root is another user outside of this user namespace (user_namespaces(7)).
-fn is_rootless() -> bool {
-    let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    !map.split_whitespace().eq(["0", "0", "4294967295"])
-}
-
-/// Runs a command until the resolver accepts requests. Returns `false` if the command fails.
-#[expect(clippy::disallowed_methods, reason = "the command may end before the resolver is ready, so no event tells it")]
-fn run(folder: &Folder, command: &[String], log: File) -> io::Result<bool> {
-    let mut process = start_daemon(command, log)?;
-    let start = Instant::now();
-    while !matches!(ask(folder, "ready"), Ok(Some(_))) {
-        if process.try_wait()?.is_some_and(|status| !status.success()) {
-            return Ok(false);
-        }
-        if start.elapsed() > LIMIT {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it was not ready after {LIMIT:?}")));
-        }
-        std::thread::sleep(INTERVAL);
-    }
-    Ok(true)
+/// Makes the resolver close its sockets in deleted sandboxes, which keep their network namespaces alive.
+pub fn close_deleted_sandboxes() {
+    // Ignore errors: the resolver also closes them by itself, a moment later.
+    let _ = ask(&Folder::unlocked(), "update");
 }

@@ -1,20 +1,15 @@
-//! Ends the aardvark-dns that older versions of `dnsname` have started, so that the resolver can use its ports. The resolver reads the
-//! same files, so no name is lost.
+//! Takes over from 1d1cf5d, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use model::KernelError;
-use nix::sys::signal::Signal;
-use system::running::{RunningProcess, find_by_arguments};
+use system::running::{RunningProcess, Signal, find_by_arguments};
 
-use crate::folder::{Folder, remove};
-
-/// How long the kernel may need to end a killed process.
-const END_LIMIT: Duration = Duration::from_secs(10);
-
-/// aardvark-dns writes its process id to this file in the folder of the networks.
-pub(crate) const PID_FILE: &str = "aardvark.pid";
+use crate::folder::{AARDVARK_PID_FILE, Folder, list, read, remove, remove_with};
+use crate::network_file::host_of;
 
 /// The file that aardvark-dns kept locked. It has its process id.
 fn lock_file(folder: &Folder) -> PathBuf {
@@ -27,15 +22,15 @@ fn processes(folder: &Folder) -> Result<Vec<RunningProcess>, KernelError> {
         .map_err(|error| KernelError::io("look for aardvark-dns", &error))
 }
 
-/// Whether an older version's server is running.
-pub(crate) fn is_running(folder: &Folder) -> Result<bool, KernelError> {
+/// Whether aardvark-dns is running.
+pub(crate) fn is_aardvark_running(folder: &Folder) -> Result<bool, KernelError> {
     Ok(lock_file(folder).exists() && !processes(folder)?.is_empty())
 }
 
-/// Writes a network's containers on other hosts to the network's file if the server is running, because it reads them there. Otherwise
-/// removes those that an earlier version of `overlay-agent` has written.
-pub(crate) fn set_remote(folder: &Folder, network: &str) -> Result<(), KernelError> {
-    let lines = if is_running(folder)? { folder.remote_lines(network) } else { String::new() };
+/// Writes a network's containers on other hosts to the network's file if aardvark-dns is running, because it reads them there. Otherwise
+/// removes those that `overlay-agent` of 1d1cf5d has written.
+pub(crate) fn copy_remote_for_aardvark(folder: &Folder, network: &str) -> Result<(), KernelError> {
+    let lines = if is_aardvark_running(folder)? { folder.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();
     if folder.read(network)?.is_none_or(|network| network.file.remote == lines) {
         return Ok(());
@@ -44,11 +39,11 @@ pub(crate) fn set_remote(folder: &Folder, network: &str) -> Result<(), KernelErr
     let Some(mut content) = folder.read(network)? else { return Ok(()) };
     content.file.remote = lines;
     folder.write(network, &content)?;
-    reload(&folder)
+    reload_aardvark(&folder)
 }
 
-/// Makes the server read its files again.
-pub(crate) fn reload(folder: &Folder) -> Result<(), KernelError> {
+/// Makes aardvark-dns read its files again.
+pub(crate) fn reload_aardvark(folder: &Folder) -> Result<(), KernelError> {
     if !lock_file(folder).exists() {
         return Ok(());
     }
@@ -56,15 +51,59 @@ pub(crate) fn reload(folder: &Folder) -> Result<(), KernelError> {
     processes(folder)?.iter().try_for_each(|process| process.signal(Signal::SIGHUP)).map_err(failed)
 }
 
-/// Ends the server and removes its files.
-pub(crate) fn stop(folder: &Folder) -> Result<(), KernelError> {
+/// Ends aardvark-dns and removes its files.
+pub(crate) fn stop_aardvark(folder: &Folder) -> Result<(), KernelError> {
     let lock = lock_file(folder);
     if !lock.exists() {
         return Ok(());
     }
     let failed = |error| KernelError::io("stop aardvark-dns", &error);
-    processes(folder)?.iter().try_for_each(|process| process.kill(END_LIMIT)).map_err(failed)?;
-    remove(&folder.networks().join(PID_FILE))?;
-    // Removed last: if this process is killed before, the next one ends the server.
+    processes(folder)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
+    remove(&folder.networks().join(AARDVARK_PID_FILE))?;
+    // Removed last: if this process is killed before, the next one ends aardvark-dns.
     remove(&lock)
+}
+
+impl Folder {
+    /// Takes over the files with the containers on other hosts, of which 1d1cf5d had one for each network.
+    ///
+    /// # Errors
+    /// If a file cannot be read, written or deleted.
+    pub fn take_over_remote(&self) -> Result<(), KernelError> {
+        let directory = self.path().join("remote");
+        for network in list(&directory)? {
+            let text = read(&directory.join(&network))?.unwrap_or_default();
+            let mut hosts: BTreeMap<IpAddr, String> = BTreeMap::new();
+            for line in text.split_inclusive('\n') {
+                if let Some(host) = host_of(line) {
+                    hosts.entry(host).or_default().push_str(line);
+                }
+            }
+
+            for (host, lines) in hosts {
+                self.write_host(&network, host, &lines)?;
+            }
+            remove(&directory.join(&network))?;
+        }
+        remove_with(|path| fs::remove_dir(path), &directory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::folder::in_new_folder;
+
+    #[test]
+    fn files_of_1d1cf5d_are_taken_over() {
+        in_new_folder(|folder| {
+            folder.take_over_remote().unwrap();
+            let old = folder.path().join("remote");
+            fs::create_dir_all(&old).unwrap();
+            let text = "@192.0.2.2/one 10.1.2.2  a,b\n@fd00:2::3/two  fd00::2 c\n";
+            fs::write(old.join("web"), text).unwrap();
+            folder.take_over_remote().unwrap();
+            assert_eq!((folder.remote_lines("web").as_str(), old.exists()), (text, false));
+        });
+    }
 }

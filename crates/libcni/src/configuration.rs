@@ -10,6 +10,7 @@ use cni::{Code, Error, Version};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
+use crate::id::{is_prefix_of, short_id};
 use crate::metadata::Metadata;
 
 /// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces them.
@@ -241,13 +242,18 @@ pub struct Directory {
     pub invalid_files: Vec<(PathBuf, String)>,
 }
 
-/// Finds a network by its name, or by the beginning of its id, if no other network's id has the same beginning.
+/// Finds a network by its name, or by a prefix of its id, if no other network's id has the same prefix.
 pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     networks.iter().find(|network| network.name == argument).or_else(|| {
-        let mut by_id =
-            networks.iter().filter(|network| !argument.is_empty() && network.metadata.id.starts_with(argument));
+        let mut by_id = networks.iter().filter(|network| is_prefix_of(argument, &network.metadata.id));
         by_id.next().filter(|_| by_id.next().is_none())
     })
+}
+
+/// Finds a network by its name, or by its id as `cnm ls` prints it. For commands that ask whether a name is free.
+pub fn find_exact_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
+    find_network(networks, argument)
+        .filter(|NetworkConfig { name, metadata, .. }| [name, &metadata.id, short_id(&metadata.id)].contains(&argument))
 }
 
 /// The first file of a directory, in the order of containerd and CRI-O, which use it for pods.

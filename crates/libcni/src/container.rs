@@ -6,7 +6,7 @@ use cni::{Code, Error};
 use serde_json::Value;
 
 use crate::cache::{Attachment, NetnsState};
-use crate::id::SHORT_ID;
+use crate::id::is_prefix_of;
 use crate::sandbox::short_name;
 
 /// The keys of `CNI_ARGS` that have the container's name: those of podman and Kubernetes, and of nerdctl.
@@ -49,32 +49,37 @@ pub fn mac(attachment: &Attachment) -> Option<&str> {
     interfaces.iter().find(in_sandbox)?["mac"].as_str()
 }
 
-/// Finds an attachment of the container with this name or id. An id must have at least 12 characters, because shorter ones are easily
-/// confused with names. Existing containers come before deleted ones.
+/// The ids by which users know an attachment's container.
+fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
+    let id = attachment.container_id.as_str();
+    // ctr and nerdctl write the name of containerd's namespace and a hyphen before the id.
+    [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(attachment))
+}
+
+/// Finds an attachment of the container with this name or id, or else with this prefix of its id. Existing containers
+/// come before deleted ones.
 ///
 /// # Errors
 /// If several containers have the name.
 pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<&'a Attachment>, Error> {
-    let is_wanted = |attachment: &&Attachment| {
-        let id = &attachment.container_id;
-        // ctr and nerdctl write the name of containerd's namespace and a hyphen before the id.
-        let hash = id.split_once('-').map_or(id.as_str(), |(_, hash)| hash);
-        let ids = [Some(id.as_str()), Some(hash), engine_id(attachment)];
-        name(attachment) == Some(argument)
-            || ids
-                .into_iter()
-                .flatten()
-                .any(|id| id == argument || (argument.len() >= SHORT_ID && id.starts_with(argument)))
-    };
+    let mut matching: Vec<&Attachment> = attachments
+        .iter()
+        .filter(|attachment| name(attachment) == Some(argument) || ids(attachment).any(|id| id == argument))
+        .collect();
+    let what = if matching.is_empty() { "an id that begins with" } else { "the name" };
+    if matching.is_empty() {
+        matching.extend(attachments.iter().filter(|attachment| ids(attachment).any(|id| is_prefix_of(argument, id))));
+    }
+
     let (existing, others): (Vec<&Attachment>, Vec<&Attachment>) =
-        attachments.iter().filter(is_wanted).partition(|attachment| attachment.netns_state() == NetnsState::Exists);
+        matching.into_iter().partition(|attachment| attachment.netns_state() == NetnsState::Exists);
     let candidates = if existing.is_empty() { others } else { existing };
 
     let ids: BTreeSet<&str> =
         candidates.iter().map(|attachment| engine_id(attachment).unwrap_or(&attachment.container_id)).collect();
     if ids.len() > 1 {
         let ids: Vec<&str> = ids.into_iter().collect();
-        return Err(Error::new(Code::InvalidNetns, format!("several containers have the name {argument}"))
+        return Err(Error::new(Code::InvalidNetns, format!("several containers have {what} {argument}"))
             .with_details(format!("use one of their ids: {}", ids.join(", "))));
     }
     Ok(candidates.into_iter().next())
@@ -97,11 +102,13 @@ mod tests {
         let attachments = [podman.clone(), nerdctl.clone(), attachment("77", "web", "/gone"), ctr.clone()];
         let found = |argument: &str| find(&attachments, argument).unwrap().cloned();
         assert_eq!(found("web"), Some(podman.clone()), "the other one is deleted");
-        assert_eq!(found("0123456789ab"), Some(podman));
+        assert_eq!(found("0123"), Some(podman.clone()));
         assert_eq!(found("fedcba987654"), Some(nerdctl.clone()));
         assert_eq!(found("db"), Some(nerdctl));
         assert_eq!(found("my-shop"), Some(ctr));
-        assert_eq!((found("0123"), found("shop")), (None, None));
+        assert_eq!([found("012"), found("shop"), found("defa")], [None, None, None]);
+        let named = attachment("99", "0123", "/gone");
+        assert_eq!(find(&[podman, named.clone()], "0123").unwrap(), Some(&named), "a name is before a prefix");
         let both = [attachment("1", "web", "/gone"), attachment("2", "web", "/gone")];
         assert_eq!(
             find(&both, "web").unwrap_err().to_string(),

@@ -5,6 +5,15 @@ use sha2::{Digest, Sha256};
 /// How many characters of an id Docker prints.
 pub const SHORT_ID: usize = 12;
 
+/// The fewest digits that name a network or a container, as in git. Shorter ones, like `db`, are often names.
+const MIN_PREFIX: usize = 4;
+
+/// Whether an argument is an id or its prefix. Ids that are not hexadecimal, like `default-web`, need a longer prefix.
+pub fn is_prefix_of(argument: &str, id: &str) -> bool {
+    let is_hash = id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    argument.len() >= if is_hash { MIN_PREFIX } else { SHORT_ID } && id.starts_with(argument)
+}
+
 /// The beginning of an id, as Docker prints it. Ids of less than 32 characters are not hashes, and are not shortened.
 pub fn short_id(id: &str) -> &str {
     if id.len() > 32 { id.get(..SHORT_ID).unwrap_or(id) } else { id }

@@ -24,6 +24,6 @@ mod tc;
 
 pub use kernel::Linux;
 pub use link::{add_alternative_name, set_tunnel_address};
-pub use netns::{Sandbox, SandboxError};
+pub use netns::{Sandbox, SandboxError, netns_of_socket};
 pub use packet_socket::PacketSocket;
 pub use route::{find_holder, is_own_address};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use model::KernelError;
@@ -70,11 +70,19 @@ fn is_network(file: &File) -> bool {
 /// Uses `SIOCGSKNS` (kernel 4.10). Opening `/proc/thread-self/ns/net` takes several times as long, because the kernel has to
 /// create the process's folder in `/proc` first.
 pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
+    netns_of_socket(socket.socket().as_fd()).or_else(|_| File::open(THREAD_NETNS))
+}
+
+/// Opens the network namespace of any socket.
+///
+/// # Errors
+/// If it is no socket, or this process lacks `CAP_NET_ADMIN` there.
+pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
     const SIOCGSKNS: libc::Ioctl = 0x894c;
     // SAFETY: the request takes no argument and touches no memory of ours; the descriptor is open.
-    let descriptor = unsafe { libc::ioctl(socket.socket().as_raw_fd(), SIOCGSKNS) };
+    let descriptor = unsafe { libc::ioctl(socket.as_raw_fd(), SIOCGSKNS) };
     if descriptor < 0 {
-        return File::open(THREAD_NETNS);
+        return Err(io::Error::last_os_error());
     }
     // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
     Ok(unsafe { File::from_raw_fd(descriptor) })

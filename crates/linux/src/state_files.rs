@@ -1,16 +1,16 @@
 //! State files ([`model::StateFiles`]) on this host. A new file gets its name after it was written, so it is never seen incomplete.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use model::{KernelError, StateFiles};
 use nix::fcntl::AtFlags;
 use nix::libc;
 use nix::unistd::linkat;
-use system::file::file_names;
+use system::file::{self, Access, Durability, file_names};
 
 /// The state files of this host.
 #[derive(Debug, Default)]
@@ -32,37 +32,17 @@ fn write_then_link(folder: &str, path: &Path, text: &str) -> io::Result<()> {
 /// Writes a file with a temporary name and renames it. Needed if the file system has no `O_TMPFILE`, and to replace an older
 /// file, which linkat(2) cannot do.
 fn write_then_rename(folder: &str, name: &str, path: &Path, text: &str) -> io::Result<()> {
-    let temporary = temporary_path(folder, name);
-    let written =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary).and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            fs::rename(&temporary, path)
-        });
-    if written.is_err() {
-        // Ignore a second error: the first one is more useful.
-        let _ = fs::remove_file(&temporary);
-    }
-    written
+    file::replace(path, &temporary_path(folder, name), text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
 fn write_file(folder: &str, name: &str, text: &str) -> io::Result<()> {
     let path = Path::new(folder).join(name);
-    match write_then_link(folder, &path, text) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-            write_then_link(folder, &path, text).or_else(|_| write_then_rename(folder, name, &path, text))
+    write_then_link(folder, &path, text).or_else(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            file::create_directory(Path::new(folder), Access::Private, Durability::Volatile)?;
         }
-        Err(_) => write_then_rename(folder, name, &path, text),
-        Ok(()) => Ok(()),
-    }
-}
-
-/// Deletes a file. It is no error if the file does not exist.
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if is_missing(&error) => Ok(()),
-        other => other,
-    }
+        write_then_link(folder, &path, text).or_else(|_| write_then_rename(folder, name, &path, text))
+    })
 }
 
 fn is_missing(error: &io::Error) -> bool {
@@ -83,8 +63,8 @@ impl StateFiles for HostStateFiles {
     }
 
     fn remove(&mut self, folder: &str, name: &str) -> Result<(), KernelError> {
-        let removed = remove_if_exists(&temporary_path(folder, name))
-            .and_then(|()| remove_if_exists(&Path::new(folder).join(name)));
+        let removed =
+            file::remove(&temporary_path(folder, name)).and_then(|()| file::remove(&Path::new(folder).join(name)));
         removed.map_err(|error| KernelError::io(format!("remove {folder}/{name}"), &error))
     }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use cni::{Code, Error};
 use ipnet::IpNet;
-use libcni::configuration::{NetworkConfig, PREDEFINED};
+use libcni::configuration::{NetworkConfig, PREDEFINED, find_exact_network};
 use libcni::metadata::{CNM, CREATED_BY, IPAM_OPTIONS};
 use libcni::runtime::Runtime;
 use serde_json::{Value, json};
@@ -76,12 +76,14 @@ fn create_with_options(
     // Another `create` must not choose the same name or subnet.
     let _lock = runtime.lock_configurations()?;
     let networks = store::networks(runtime)?;
+    match find_exact_network(&networks, name) {
+        Some(network) if flags.ignore => return Ok(network.clone()),
+        Some(network) if network.name == *name => return Err(name_in_use(network).into()),
+        _ => {}
+    }
     if name == PREDEFINED {
         let error = Error::config(format!("there cannot be a network {name}: in Docker, it means the network bridge"));
         return Err(error.with_details("choose another name").into());
-    }
-    if let Some(network) = networks.iter().find(|network| network.name == *name) {
-        return if flags.ignore { Ok(network.clone()) } else { Err(name_in_use(network).into()) };
     }
 
     let conflist = build_conflist(runtime, flags, driver, options, &networks)?;

@@ -5,6 +5,7 @@
 //! configuration of a network was deleted, there is no plugin to call, so the links that the plugins of cnm created for it are deleted here.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use cni::{Code, Command, Error};
 use libcni::cache::{Attachment, NetnsState, attached_to};
@@ -89,6 +90,37 @@ impl Report {
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.kept.is_empty() && self.links.is_empty()
     }
+}
+
+/// How long the kernel may need to delete a network namespace that has lost its path.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two looks whether it has.
+const DELETION_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits until the kernel has deleted the sandboxes whose paths were just deleted. Until then, they look like those in
+/// which a process still runs, and would be kept. The sockets of the resolver delay the deletion.
+///
+/// # Errors
+/// If the attachments or the links cannot be read.
+pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
+    let mut deleted = runtime.attachments()?;
+    deleted.retain(|attachment| attachment.netns_state() == NetnsState::Deleted);
+    if deleted.is_empty() {
+        return Ok(());
+    }
+
+    dns::close_deleted_sandboxes();
+    let start = Instant::now();
+    while start.elapsed() < DELETION_TIMEOUT {
+        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?)?;
+        deleted.retain(|attachment| connected.iter().any(|endpoint| is_of(attachment, endpoint)));
+        if deleted.is_empty() {
+            break;
+        }
+        #[expect(clippy::disallowed_methods, reason = "no event reports that a macvlan's namespace was deleted")]
+        std::thread::sleep(DELETION_INTERVAL);
+    }
+    Ok(())
 }
 
 /// The networks of `cnm network create` that no container uses.

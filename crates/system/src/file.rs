@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Who can read a new file, and the directories that are created for it.
@@ -97,6 +97,13 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether two paths lead to the same file.
+#[must_use]
+pub fn is_same_file(first: &Path, second: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    identity(first).is_some_and(|first| Some(first) == identity(second))
+}
+
 /// The names of all files in a directory, sorted. Empty if the directory does not exist. Names that are not UTF-8 are
 /// skipped.
 ///
@@ -117,8 +124,6 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     #[test]

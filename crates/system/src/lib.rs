@@ -1,17 +1,23 @@
-//! Child processes, running processes, folders, file locks, and the output for `CNM_TRACE`.
+//! Processes, daemons, files, locks and logs.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`process`] | starts a program and waits until it ends, with a time limit |
+//! | [`process`] | starts a program and waits until it ends, with a timeout |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
+//! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
+//! | [`log`] | the log of a daemon |
 //! | [`running`] | finds and signals processes that this one has not started |
+//! | [`upgrade`] | starts a daemon of an earlier release again |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
-//! | [`lock`] | file locks with a time limit |
+//! | [`lock`] | file locks with a timeout |
 //! | [`trace`] | `CNM_TRACE=1` prints each change and its duration |
 
+pub mod daemon;
 pub mod file;
 pub mod lock;
+pub mod log;
 pub mod process;
 pub mod programs;
 pub mod running;
 pub mod trace;
+pub mod upgrade;

@@ -1,13 +1,12 @@
-//! Child processes: IPAM plugins, plugins called by `cnm`, iptables. No other module starts programs.
+//! Child processes: IPAM plugins, plugins called by `cnm`, iptables.
 //!
-//! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors 0 to 2, unless
-//! the call names another one. [`run`] returns when the child has ended, also if the child did not read its input, or has started a
+//! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors 0 to 2.
+//! [`run`] returns when the child has ended, also if the child did not read its input, or has started a
 //! daemon that keeps its output open.
 
 use std::ffi::{CStr, OsStr, OsString};
-use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
@@ -49,7 +48,7 @@ pub fn is_root() -> bool {
 }
 
 /// Executes a program in place of this process, which has the same terminal. Returns only if that fails.
-pub fn replace_process(program: &str, arguments: impl IntoIterator<Item = OsString>) -> io::Error {
+pub fn replace_process(program: impl AsRef<OsStr>, arguments: impl IntoIterator<Item = OsString>) -> io::Error {
     #[expect(clippy::disallowed_methods, reason = "it is no child")]
     Command::new(program).args(arguments).exec()
 }
@@ -78,10 +77,6 @@ pub struct Call<'a> {
     pub arguments: &'a [&'a str],
     /// Environment variables that are added to the inherited ones, or replace them.
     pub variables: &'a [(&'a str, &'a str)],
-    /// Its working directory; `None` is that of this process.
-    pub folder: Option<&'a Path>,
-    /// A file descriptor that it inherits in addition to 0 to 2.
-    pub inherited: Option<BorrowedFd<'a>>,
     /// Input for its stdin. It is no error if the child does not read all of it.
     pub stdin: &'a [u8],
     /// Its limits.
@@ -94,16 +89,7 @@ impl<'a> Call<'a> {
     /// A call of `program` without arguments, input and time limit.
     #[must_use]
     pub fn new(program: &'a Path) -> Self {
-        Self {
-            program,
-            arguments: &[],
-            variables: &[],
-            folder: None,
-            inherited: None,
-            stdin: &[],
-            limits: Limits::default(),
-            outlives_parent: false,
-        }
+        Self { program, arguments: &[], variables: &[], stdin: &[], limits: Limits::default(), outlives_parent: false }
     }
 }
 
@@ -183,15 +169,11 @@ pub fn block_termination_signals() -> io::Result<()> {
 fn start(call: &Call<'_>) -> io::Result<Child> {
     let mut command = Command::new(call.program);
     command.args(call.arguments).envs(call.variables.iter().copied());
-    if let Some(folder) = call.folder {
-        command.current_dir(folder);
-    }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let parent = (!call.outlives_parent).then(std::process::id);
-    let inherited = call.inherited.map(|descriptor| descriptor.as_raw_fd());
-    // SAFETY: the closure runs in the forked child before exec and makes five system calls. It neither allocates
+    // SAFETY: the closure runs in the forked child before exec and makes four system calls. It neither allocates
     // nor takes a lock.
-    unsafe { command.pre_exec(move || prepare_child(parent, inherited)) };
+    unsafe { command.pre_exec(move || prepare_child(parent)) };
     for pause in BUSY_PAUSES.map(Duration::from_millis) {
         match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(pause),
@@ -202,8 +184,8 @@ fn start(call: &Call<'_>) -> io::Result<Child> {
 }
 
 /// Runs in the child before exec: it will be killed when the process `parent` ends, has no blocked signals and inherits no file
-/// descriptors except 0 to 2 and `inherited`. Without `parent`, it keeps blocked signals.
-fn prepare_child(parent: Option<u32>, inherited: Option<RawFd>) -> io::Result<()> {
+/// descriptors except 0 to 2. Without `parent`, it keeps blocked signals.
+pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     if let Some(parent) = parent {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         // The parent may have ended before prctl(2).
@@ -217,32 +199,7 @@ fn prepare_child(parent: Option<u32>, inherited: Option<RawFd>) -> io::Result<()
     // of kernels before 5.11, which do not have this flag. SAFETY: the call only sets a flag on descriptors; no memory is
     // involved.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
-    if let Some(descriptor) = inherited {
-        // SAFETY: the call only removes a flag of a descriptor that the parent keeps open until the child was started.
-        unsafe { libc::fcntl(descriptor, libc::F_SETFD, 0) };
-    }
     Ok(())
-}
-
-/// Starts a program that runs in the background after this process has ended, in a session of its own. `command` has its path and its
-/// arguments. Its output is written to `log`.
-///
-/// # Errors
-/// If it cannot be started.
-pub fn start_daemon(command: &[String], log: File) -> io::Result<Child> {
-    let Some((program, arguments)) = command.split_first() else { return Err(Errno::EINVAL.into()) };
-    #[expect(clippy::disallowed_methods, reason = "its output is not mixed with the result")]
-    let mut daemon = Command::new(program);
-    // In the runtime's working directory, it would prevent that its file system is unmounted.
-    daemon.args(arguments).current_dir("/").stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    let prepare = || {
-        nix::unistd::setsid()?;
-        SigSet::empty().thread_set_mask()?;
-        prepare_child(None, None)
-    };
-    // SAFETY: the closure runs in the forked child before exec and makes three system calls. It neither allocates nor takes a lock.
-    unsafe { daemon.pre_exec(prepare) };
-    daemon.spawn()
 }
 
 /// Restores the default action of SIGCHLD if it is ignored.
@@ -406,6 +363,21 @@ pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
         let copy = Errno::result(libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 3))?;
         Ok(OwnedFd::from_raw_fd(copy))
     }
+}
+
+/// Takes the file descriptors from 3 on that this process has inherited. Call it before anything else opens a file.
+#[must_use]
+pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
+    let names = crate::file::file_names(Path::new("/proc/self/fd")).unwrap_or_default();
+    let numbers = names.iter().filter_map(|name| name.parse::<RawFd>().ok()).filter(|number| *number > 2);
+    // SAFETY: the calls take numbers. Everything that Rust opens has FD_CLOEXEC, so nothing owns a descriptor without it.
+    let take = |number| unsafe {
+        (libc::fcntl(number, libc::F_GETFD) == 0).then(|| {
+            libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);
+            OwnedFd::from_raw_fd(number)
+        })
+    };
+    numbers.filter_map(take).collect()
 }
 
 /// Opens a descriptor that becomes readable when the child with this process id ends.

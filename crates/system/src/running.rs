@@ -1,17 +1,22 @@
 //! Running processes that this process has not started.
 
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::Signal;
+pub use nix::sys::signal::Signal;
 
+use crate::file::{file_names, is_same_file};
 use crate::process::pidfd;
+
+/// How long a process may need to end.
+const END_TIMEOUT_MS: u16 = 10_000;
 
 /// A process. If it ends, its id may get a new meaning, but this value does not.
 #[derive(Debug)]
@@ -20,20 +25,21 @@ pub struct RunningProcess {
     pidfd: OwnedFd,
 }
 
+/// All processes.
+///
+/// # Errors
+/// If `/proc` cannot be read.
+pub fn list() -> io::Result<impl Iterator<Item = RunningProcess>> {
+    let names = file_names(Path::new("/proc"))?;
+    Ok(names.into_iter().filter_map(|name| RunningProcess::open(name.parse().ok()?, &[])))
+}
+
 /// Finds the processes in this network namespace whose first arguments after the program's name are `arguments`.
 ///
 /// # Errors
 /// If `/proc` cannot be read.
 pub fn find_by_arguments(arguments: &[&str]) -> io::Result<Vec<RunningProcess>> {
-    let namespace = |process: &str| fs::metadata(format!("/proc/{process}/ns/net")).map(|data| data.ino()).ok();
-    let own = namespace("thread-self");
-    let mut found = Vec::new();
-    for entry in fs::read_dir("/proc")? {
-        let name = entry?.file_name();
-        let process = name.to_str().and_then(|name| RunningProcess::open(name.parse().ok()?, arguments));
-        found.extend(process.filter(|process| namespace(&process.id.to_string()) == own));
-    }
-    Ok(found)
+    Ok(list()?.filter(|process| process.has_arguments(arguments) && process.shares_namespace("net")).collect())
 }
 
 impl RunningProcess {
@@ -41,19 +47,75 @@ impl RunningProcess {
     #[must_use]
     pub fn open(id: u32, arguments: &[&str]) -> Option<Self> {
         // Opened first: if the process ends while its files are read, signals do not reach another one with the same id.
-        let pidfd = pidfd(id)?;
-        let line = fs::read(format!("/proc/{id}/cmdline")).ok()?;
-        let mut has = line.split(|byte| *byte == 0).skip(1);
-        arguments.iter().all(|argument| has.next() == Some(argument.as_bytes())).then_some(Self { id, pidfd })
+        Some(Self { id, pidfd: pidfd(id)? }).filter(|process| arguments.is_empty() || process.has_arguments(arguments))
     }
 
-    /// Whether the process has a handler for a signal (`SigCgt`). `false` if it has ended.
+    /// The process id.
     #[must_use]
-    pub fn handles(&self, signal: Signal) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id)).unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
-        mask >> (signal as u32 - 1) & 1 == 1
+    pub const fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// The path of one of its files in `/proc`.
+    #[must_use]
+    pub fn path(&self, name: &str) -> PathBuf {
+        format!("/proc/{}/{name}", self.id).into()
+    }
+
+    /// Its arguments after the program's name.
+    #[must_use]
+    pub fn arguments(&self) -> Vec<OsString> {
+        let line = fs::read(self.path("cmdline")).unwrap_or_default();
+        let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);
+        words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect()
+    }
+
+    fn has_arguments(&self, first: &[&str]) -> bool {
+        self.arguments().get(..first.len()).is_some_and(|arguments| arguments == first)
+    }
+
+    /// Whether it is in the same namespace as the calling thread. `kind` is a name in `/proc/PID/ns`.
+    #[must_use]
+    pub fn shares_namespace(&self, kind: &str) -> bool {
+        is_same_file(&self.path(&format!("ns/{kind}")), Path::new(&format!("/proc/thread-self/ns/{kind}")))
+    }
+
+    /// A field of `/proc/PID/status`. `None` if the process has ended.
+    #[must_use]
+    pub fn status(&self, field: &str) -> Option<String> {
+        let status = fs::read_to_string(self.path("status")).ok()?;
+        status.lines().find_map(|line| Some(line.strip_prefix(field)?.strip_prefix(':')?.trim().to_owned()))
+    }
+
+    /// The path of its control group (cgroup v2).
+    #[must_use]
+    pub fn control_group(&self) -> Option<String> {
+        let groups = fs::read_to_string(self.path("cgroup")).ok()?;
+        groups.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
+    }
+
+    /// The systemd service in which it runs.
+    #[must_use]
+    pub fn service(&self) -> Option<String> {
+        let groups = fs::read_to_string(self.path("cgroup")).ok()?;
+        groups
+            .lines()
+            .filter_map(|line| line.rsplit('/').next())
+            .find(|name| name.ends_with(".service"))
+            .map(Into::into)
+    }
+
+    /// A copy of one of its file descriptors.
+    ///
+    /// # Errors
+    /// If it has no such descriptor, or this process may not trace it.
+    pub fn descriptor(&self, number: RawFd) -> io::Result<OwnedFd> {
+        // SAFETY: the call takes a descriptor that is open, and integers. A result that is not negative is a new
+        // descriptor that nothing else owns.
+        unsafe {
+            let copy = Errno::result(libc::syscall(libc::SYS_pidfd_getfd, self.pidfd.as_raw_fd(), number, 0))?;
+            Ok(OwnedFd::from_raw_fd(RawFd::try_from(copy).map_err(io::Error::other)?))
+        }
     }
 
     /// Sends a signal. It is no error if the process has ended.
@@ -72,14 +134,14 @@ impl RunningProcess {
         }
     }
 
-    /// Kills the process and waits until it has ended.
+    /// Ends the process with a signal, and waits until it has ended.
     ///
     /// # Errors
-    /// If this process may not do that, or the kernel does not end the process within `limit`.
-    pub fn kill(&self, limit: Duration) -> io::Result<()> {
-        self.signal(Signal::SIGKILL)?;
+    /// If this process may not do that, or the process does not end in time.
+    pub fn end(&self, signal: Signal) -> io::Result<()> {
+        self.signal(signal)?;
         let mut polled = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut polled, PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX))? {
+        match poll(&mut polled, PollTimeout::from(END_TIMEOUT_MS))? {
             0 => Err(io::Error::new(io::ErrorKind::TimedOut, format!("process {} does not end", self.id))),
             _ => Ok(()),
         }
@@ -106,19 +168,9 @@ mod tests {
         assert!(RunningProcess::open(child.id(), &["-u", "-", "/dev/null", "-"]).is_none());
         let process = RunningProcess::open(child.id(), &["-u"]).unwrap();
         assert_eq!(find_by_arguments(&arguments).unwrap().len(), 1);
-        assert!(!process.handles(Signal::SIGHUP));
-        process.kill(Duration::from_secs(10)).unwrap();
+        process.end(Signal::SIGKILL).unwrap();
         child.wait().unwrap();
         process.signal(Signal::SIGHUP).unwrap();
         assert!(find_by_arguments(&arguments).unwrap().is_empty());
-    }
-
-    #[test]
-    fn signal_handlers_are_found() {
-        // The test harness has none for SIGUSR1, and Rust's runtime one for SIGSEGV.
-        let own = std::env::args().nth(1).unwrap_or_default();
-        let arguments: Vec<&str> = if own.is_empty() { Vec::new() } else { vec![&own] };
-        let process = RunningProcess::open(std::process::id(), &arguments).unwrap();
-        assert!(process.handles(Signal::SIGSEGV) && !process.handles(Signal::SIGUSR1));
     }
 }

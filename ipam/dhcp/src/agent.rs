@@ -20,10 +20,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -32,11 +32,14 @@ use cni::{Code, Error, Version};
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Mac, Netns};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use system::daemon::{UPGRADE_INTERVAL, watch_binary};
+use system::file::{self, Access, Durability};
+use system::log;
 
 use crate::client::{Answer, Client, Limits};
 use crate::lease::{Attachment, Lease, now, parse_options};
 use crate::message::{CLIENT_ID, Options};
-use crate::start::{leases_folder, lock};
+use crate::socket::{leases_folder, lock, log_file};
 
 /// CHECK found a difference.
 const DRIFT: Code = Code::Other(100);
@@ -52,7 +55,7 @@ pub(crate) struct Settings {
     /// Folder in which the host's files are, if the agent runs in a container.
     pub(crate) host_prefix: String,
     pub(crate) limits: Limits,
-    /// A plugin has started it. It ends when there is no lease left, and writes to the system's log.
+    /// A plugin has started it. It ends when there is no lease left.
     pub(crate) started_by_plugin: bool,
 }
 
@@ -99,7 +102,7 @@ impl Agent {
                     drop(locked(&agent.slots).insert(held.lease.attachment.clone(), Arc::new(Mutex::new(Some(held)))))
                 }
                 Err(error) => {
-                    agent.log(&format!("{}: the lease is given up: {error}", path.display()));
+                    log::warn(format!("{}: the lease is given up: {error}", path.display()));
                     let _ = fs::remove_file(&path);
                 }
             }
@@ -121,29 +124,30 @@ impl Agent {
         File::open(format!("{}{path}", self.settings.host_prefix))
     }
 
-    fn log(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "{text}");
-        if self.settings.started_by_plugin {
-            // syslog(3): facility daemon, level notice.
-            let message = format!("<29>cni-dhcp[{}]: {text}", std::process::id());
-            let _ = UnixDatagram::unbound().and_then(|socket| socket.send_to(message.as_bytes(), "/dev/log"));
-        }
-    }
-
-    /// Answers requests until the agent is not needed any more.
+    /// Answers requests until the agent is not needed any more. Executes the new binary after an upgrade.
     ///
     /// # Errors
     /// If the socket cannot be used.
     pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
         let mut last = Instant::now();
+        let (notify, upgrades) = mpsc::channel();
+        watch_binary(move |binary| drop(notify.send(binary)));
         loop {
-            let timeout = PollTimeout::try_from(INTERVAL.saturating_sub(last.elapsed())).unwrap_or(PollTimeout::MAX);
+            // A request that waits for a server is finished first.
+            if self.requests.load(Ordering::SeqCst) == 0
+                && let Ok(binary) = upgrades.try_recv()
+            {
+                return Err(binary.execute(&[]));
+            }
+
+            let timeout = INTERVAL.saturating_sub(last.elapsed()).min(UPGRADE_INTERVAL);
+            let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
             poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], timeout)?;
             match listener.accept() {
                 Ok((stream, _)) => self.spawn(move |agent| agent.answer(&stream)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => self.log(&format!("accept a connection: {error}")),
+                Err(error) => log::warn(format!("accept a connection: {error}")),
             }
             if last.elapsed() >= INTERVAL {
                 last = Instant::now();
@@ -165,7 +169,7 @@ impl Agent {
         };
         if let Err(error) = thread::Builder::new().stack_size(256 << 10).spawn(run) {
             self.requests.fetch_sub(1, Ordering::SeqCst);
-            self.log(&format!("start a thread: {error}"));
+            log::warn(format!("start a thread: {error}"));
         }
     }
 
@@ -181,6 +185,7 @@ impl Agent {
         let is_asked = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
         if !is_asked {
             fs::remove_file(&self.settings.socket)?;
+            file::remove(&log_file(&self.settings.socket))?;
         }
         Ok(!is_asked)
     }
@@ -299,9 +304,8 @@ impl Agent {
     /// Writes the file of a lease. It gets its name when it is complete.
     fn save(&self, lease: &Lease) -> io::Result<()> {
         let path = self.file(&lease.attachment);
-        let new = path.with_extension("new");
-        fs::write(&new, lease.to_json().to_string())?;
-        fs::rename(new, path)
+        let text = lease.to_json().to_string();
+        file::replace(&path, &path.with_extension("new"), text.as_bytes(), Access::Private, Durability::Volatile)
     }
 
     fn file(&self, attachment: &Attachment) -> PathBuf {
@@ -341,7 +345,7 @@ impl Agent {
         });
         if let Err(error) = released {
             // The server will notice that the lease is not renewed.
-            self.log(&format!("{} was not given back: {error}", lease.address));
+            log::warn(format!("{} was not given back: {error}", lease.address));
         }
     }
 
@@ -395,7 +399,7 @@ impl Agent {
                 lease.update(acquired);
                 *next = lease.renewal();
                 if let Err(error) = self.save(lease) {
-                    self.log(&format!("cannot save the lease of {}: {error}", lease.address));
+                    log::warn(format!("cannot save the lease of {}: {error}", lease.address));
                 }
                 return;
             }
@@ -407,9 +411,11 @@ impl Agent {
             Answer::None | Answer::Refused => {}
         }
         let (address, ifname, id) = (lease.address, &attachment.ifname, &attachment.container);
-        self.log(&format!("the lease of {address} has ended: {ifname} of {id} is brought down, because the address may be given to others"));
+        log::warn(format!(
+            "the lease of {address} has ended: {ifname} of {id} is brought down, because the address may be given to others"
+        ));
         if let Err(error) = bring_down(netns, ifname) {
-            self.log(&format!("bring {ifname} of {id} down: {error}"));
+            log::warn(format!("bring {ifname} of {id} down: {error}"));
         }
         let _ = fs::remove_file(self.file(attachment));
         *slot = None;

@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::io::{self, Write};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use system::process::inherited_descriptor;
 use crate::agent::{Agent, Settings};
 use crate::client::Limits;
 use crate::conf::SOCKET;
+use crate::socket::listen;
 
 const HELP: &str = "\
 dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
@@ -31,7 +32,7 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
 struct Arguments {
     settings: Settings,
     pid_file: Option<PathBuf>,
-    /// A descriptor of the socket, if a plugin has started this process.
+    /// A descriptor of the socket, if the plugin of 22bfaad has started this process.
     listener: Option<i32>,
 }
 
@@ -64,7 +65,11 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     }
     let listener = match listener.or_else(systemd_listener) {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
-        None => listen(&settings.socket)?,
+        None => match listen(&settings.socket) {
+            // systemd has restarted this one while a plugin started another one.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
+            listener => listener?,
+        },
     };
     Agent::open(settings)?.serve(&listener)
 }
@@ -75,29 +80,12 @@ fn systemd_listener() -> Option<i32> {
     (number("LISTEN_PID") == Some(std::process::id()) && number("LISTEN_FDS")? > 0).then_some(3)
 }
 
-/// Creates the socket. One that an ended process has left is replaced.
-pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
-    }
-    match UnixStream::connect(path) {
-        Ok(_) => {
-            return Err(io::Error::new(ErrorKind::AddrInUse, format!("another process answers at {}", path.display())));
-        }
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path)?,
-        Err(_) => {}
-    }
-    let listener = UnixListener::bind(path)?;
-    // Its requests change containers.
-    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-    Ok(listener)
-}
-
 /// Parses the arguments with the rules of Go: `-name value` or `-name=value`, with one or two dashes.
 fn parse(arguments: &[String]) -> Result<Arguments, String> {
     let limits =
         Limits { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
-    let settings = Settings { socket: SOCKET.into(), host_prefix: String::new(), limits, started_by_plugin: false };
+    let started_by_plugin = system::daemon::is_started_on_demand();
+    let settings = Settings { socket: SOCKET.into(), host_prefix: String::new(), limits, started_by_plugin };
     let mut parsed = Arguments { settings, pid_file: None, listener: None };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -182,15 +170,5 @@ mod tests {
         ] {
             assert_eq!(parse_line(line).unwrap_err(), text);
         }
-    }
-
-    #[test]
-    fn a_socket_without_a_process_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/dhcp.sock");
-        drop(listen(&path).unwrap());
-        let second = listen(&path).unwrap();
-        assert_eq!(listen(&path).unwrap_err().kind(), ErrorKind::AddrInUse);
-        drop(second);
     }
 }

@@ -13,6 +13,7 @@ mod conf;
 mod daemon;
 mod lease;
 mod message;
+mod socket;
 mod start;
 
 use cni::json::{Json, Node};
@@ -21,6 +22,7 @@ use cni::{AddResult, Attachment, Error, Plugin, Request, Version};
 use crate::conf::{Conf, socket};
 use crate::lease::options_to_json;
 use crate::start::Agent;
+pub use crate::start::start_daemon;
 
 pub use daemon::run as run_daemon;
 

@@ -1,44 +1,21 @@
 //! Asks the resident part, and starts it if it does not run.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use cni::json::{Json, Node};
 use cni::{Code, Error};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use system::lock::lock_file;
-use system::process::{self, Call, Limits};
+use system::daemon::Daemon;
+use system::running::RunningProcess;
 
-use crate::daemon::listen;
+use crate::socket::{leases_folder, lock, log_file};
 
-/// This folder exists if systemd runs (`sd_booted(3)`).
-const SYSTEMD: &str = "/run/systemd/system";
 /// How long the resident part may need for an answer. Its own limit is shorter, unless its arguments say something else.
 const ANSWER_LIMIT: Duration = Duration::from_secs(240);
-/// How long a program may need to start another one in the background.
-const START_LIMIT: Duration = Duration::from_secs(10);
-
-/// The folder with the files of the leases.
-pub(crate) fn leases_folder(socket: &Path) -> PathBuf {
-    beside(socket, ".leases")
-}
-
-fn beside(socket: &Path, suffix: &str) -> PathBuf {
-    let mut name = socket.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
-/// Locks the creation and the removal of the socket.
-pub(crate) fn lock(socket: &Path) -> io::Result<File> {
-    let file = File::options().write(true).create(true).truncate(false).open(beside(socket, ".lock"))?;
-    lock_file(&file)?;
-    Ok(file)
-}
 
 /// The resident part that answers at a socket.
 pub(crate) struct Agent<'a> {
@@ -62,7 +39,7 @@ impl Agent<'_> {
             let stream = self.connect().map_err(failed)?;
             match exchange(&stream, request) {
                 Ok(answer) if answer.is_empty() => {}
-                Ok(answer) if answer.starts_with("HTTP/") => return Err(self.is_of_reference(&stream)),
+                Ok(answer) if answer.starts_with("HTTP/") => return Err(self.reference_daemon_error(&stream)),
                 Ok(answer) => return read_answer(&answer),
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {}
                 Err(error) => return Err(failed(error)),
@@ -93,43 +70,18 @@ impl Agent<'_> {
         UnixStream::connect(self.socket)
     }
 
-    /// Starts the process in the background. It inherits the socket, so that no connection has to wait until it is ready.
+    /// Starts the process in the background.
     fn start(&self) -> io::Result<()> {
         let program =
             self.path.split(':').map(|folder| Path::new(folder).join("dhcp")).find(|program| program.is_file());
         let program = program.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "CNI_PATH has no plugin dhcp"))?;
-        let listener = listen(self.socket)?;
-        let (program, socket) = (program.to_string_lossy(), self.socket.to_string_lossy());
-        let descriptor = listener.as_raw_fd().to_string();
-        // The shell ends at once, and so the process has no parent.
-        let background = "\"$@\" </dev/null >/dev/null 2>&1 &";
-        let shell =
-            ["sh", "-c", background, "sh", &program, "daemon", "-socketpath", &socket, "-listener", &descriptor];
-        let call = |program| Call {
-            // In the runtime's working directory, it would prevent that its file system is unmounted.
-            folder: Some(Path::new("/")),
-            inherited: Some(listener.as_fd()),
-            limits: Limits { time: Some(START_LIMIT), ..Limits::default() },
-            outlives_parent: true,
-            ..Call::new(program)
-        };
-        // systemd stops all processes of a session or service with it. In its own scope, the process keeps running.
-        let scope: Vec<&str> = ["--quiet", "--scope", "--collect"].into_iter().chain(shell).collect();
-        let in_scope = Path::new(SYSTEMD).exists()
-            && process::run(&Call { arguments: &scope, ..call(Path::new("systemd-run")) })
-                .is_ok_and(|output| output.status.success());
-        if in_scope {
-            return Ok(());
-        }
-        let output = process::run(&Call { arguments: &shell[1..], ..call(Path::new("/bin/sh")) })?;
-        if output.status.success() { Ok(()) } else { Err(io::Error::other(format!("sh: {}", output.ending()))) }
+        start_daemon(&program, self.socket)
     }
 
     /// The error if the daemon of the reference plugin answers: which service to stop.
-    fn is_of_reference(&self, stream: &UnixStream) -> Error {
+    fn reference_daemon_error(&self, stream: &UnixStream) -> Error {
         let id = getsockopt(stream, PeerCredentials).map_or(0, |peer| peer.pid());
-        let group = fs::read_to_string(format!("/proc/{id}/cgroup")).unwrap_or_default();
-        let unit = group.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"));
+        let unit = RunningProcess::open(id.cast_unsigned(), &[]).and_then(|process| process.service());
         let advice = match unit {
             Some(unit) => format!("stop it, and its socket if it has one: systemctl disable --now {unit} {}", unit.replace(".service", ".socket")),
             // systemd has created the socket.
@@ -139,6 +91,16 @@ impl Agent<'_> {
         Error::internal(format!("the daemon of the reference plugin answers at {}", self.socket.display()))
             .with_details(format!("this plugin has its own, and starts it when it is needed; {advice}"))
     }
+}
+
+/// Starts `dhcp daemon`, and waits until it listens on the socket.
+///
+/// # Errors
+/// If it does not start.
+pub fn start_daemon(program: &Path, socket: &Path) -> io::Result<()> {
+    let arguments = ["daemon", "-socketpath", &socket.to_string_lossy()];
+    Daemon { name: "cni-dhcp", program, arguments: &arguments, log: &log_file(socket) }
+        .start(|| UnixStream::connect(socket).is_ok())
 }
 
 /// Whether no process listens at the socket.
@@ -169,6 +131,7 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use crate::socket::listen;
 
     #[test]
     fn the_reference_plugin_s_daemon_is_recognised() {

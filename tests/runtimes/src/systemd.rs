@@ -72,6 +72,12 @@ impl Systemd {
         systemd
     }
 
+    /// The machine on which it runs.
+    #[must_use]
+    pub const fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
     /// Stops all units, as before the power is switched off, and returns the machine with its files.
     ///
     /// # Panics

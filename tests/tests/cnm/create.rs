@@ -292,3 +292,12 @@ fn plugins_accept_every_option() {
     assert_eq!(links, ["lo", "uplink"]);
     drop(outside);
 }
+
+/// 1d1cf5d could create it.
+#[test]
+fn an_existing_network_default_can_be_ignored() {
+    let host = TestHost::new();
+    host.assert_refuses("create --ignore default", "there cannot be a network default");
+    host.add_bridge_network("default");
+    assert_eq!(host.cnm("create --ignore default"), host.cnm("ls --quiet --no-trunc --filter name=default"));
+}

@@ -8,9 +8,7 @@ use crate::test_host::TestHost;
 fn the_programs_of_cargo_are_installed_by_one_command() {
     const CNM: &str = "/run/cargo/cnm";
     let host = TestHost::new();
-    for (program, name) in [("cnm", "cnm"), ("bridge", "cnm-plugins"), ("cnm-resolver", "cnm-resolver")] {
-        host.run(&format!("install -D {} /run/cargo/{name}", host.plugins().program(program).display()));
-    }
+    host.plugins().copy_to(&host, "/run/cargo");
     let command = |arguments: &str| format!("env NETCONFPATH=/run/conf {CNM} {arguments}");
     let run = |arguments: &str| host.run(&command(arguments));
     for folder in ["/opt", "/usr/local", "/usr/lib/cni"] {

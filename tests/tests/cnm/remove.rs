@@ -154,17 +154,51 @@ fn a_network_is_not_removed_while_a_container_is_connected() {
     assert_eq!((host.links().len(), host.saved_results()), (1, vec![]), "lo alone");
 }
 
-/// The id of the network shop38 begins with db.
+/// The id of the network webnet begins with db.
+#[test]
+fn a_short_name_does_not_mean_the_id_of_another_network() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    let id = host.cnm("create webnet");
+    assert!(id.starts_with("db"), "{id}");
+    for prefix in [&id[..1], &id[..2], &id[..3]] {
+        host.assert_refuses(&format!("connect {prefix} one"), "there is no network");
+        host.cnm(&format!("rm --force {prefix}"));
+    }
+    assert_eq!(host.cnm(&format!("inspect {} --format {{{{.Name}}}}", &id[..4])), "webnet\n");
+
+    for (argument, exists) in
+        [(&id[..2], false), (&id[..4], false), (&id[..11], false), (&id[..12], true), (&id[..64], true)]
+    {
+        assert_eq!(host.run_cnm(&format!("exists {argument}")).status.success(), exists, "{argument}");
+        assert_eq!(host.cnm(&format!("create --ignore {argument}")) == id, exists, "{argument}");
+    }
+}
+
 #[test]
 fn the_name_of_a_deleted_network_does_not_mean_the_id_of_another_one() {
     let host = TestHost::new();
     let _one = host.sandbox("one");
-    for name in ["db", "shop38"] {
-        host.cnm(&format!("network create {name}"));
+    let name = host.cnm("network create shop")[..4].to_owned();
+    host.cnm(&format!("network create {name}"));
+    host.cnm(&format!("connect {name} one"));
+    host.run(&format!("rm /run/conf/zz-{name}.conflist"));
+    host.assert_refuses(&format!("network rm {name}"), "there is no network");
+    assert!(host.cnm(&format!("disconnect {name} one")).contains(&format!("is disconnected from {name}")));
+    assert_eq!(host.cnm(&format!("inspect {name} --format {{{{.Name}}}}")), "shop\n");
+}
+
+/// The sockets of the resolver keep a network namespace alive for a moment.
+#[test]
+fn prune_and_rm_see_that_a_container_with_dns_was_just_deleted() {
+    let host = TestHost::new();
+    for round in 0..6 {
+        host.cnm("create --ignore shop");
+        host.cnm("sandbox create web");
+        host.cnm("connect shop web");
+        let command = if round % 2 == 0 { "prune shop" } else { "rm shop" };
+        let script = format!("ip netns del web; NETCONFPATH=/run/conf {} {command}", crate::test_host::cnm_program());
+        let _ = host.start("sh", &["-c", &script]).finish().expect_success();
+        assert_eq!(host.saved_results(), [""; 0], "{command}");
     }
-    host.cnm("connect db one");
-    host.run("rm /run/conf/zz-db.conflist");
-    assert!(host.cnm_error("network rm db").contains("there is no network db"));
-    assert!(host.cnm("disconnect db one").contains("is disconnected from db"));
-    assert_eq!(host.cnm("inspect db --format {{.Name}}"), "shop38\n");
 }

@@ -120,7 +120,11 @@ fn a_file_replaces_the_built_in_network_of_the_same_name() {
     assert_eq!(find_network(&found.networks, "none").unwrap().plugins[0].kind, "mine");
     assert_eq!(find_network(&found.networks, "4740ae6347b0").unwrap().name, "host", "the short id");
     assert_eq!(find_network(&found.networks, "4740").unwrap().name, "host", "the beginning of an id");
-    assert_eq!((find_network(&found.networks, ""), find_network(&found.networks, "x")), (None, None));
+    for argument in ["", "x", "4", "474"] {
+        assert_eq!(find_network(&found.networks, argument), None, "{argument}");
+    }
+    assert_eq!(find_exact_network(&found.networks, "4740ae6347b0").unwrap().name, "host");
+    assert_eq!(find_exact_network(&found.networks, "4740ae"), None);
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use cnm_runtime_tests::{Machine, Systemd};
-use cnm_tests::{Host, Root, eventually, target_folder};
+use cnm_tests::daemons::{DaemonUsers, list_daemons};
+use cnm_tests::{Host, Plugins, Root, eventually, target_folder};
 use serde_json::Value;
 
 /// Where tests copy the package to.
@@ -83,6 +84,53 @@ fn an_upgrade_repairs_the_rules_of_running_containers() {
         host.run("nft delete table inet cnm");
         host.run(&format!("dpkg --install {PACKAGE}"));
         assert_eq!(host.run("nft list chains inet"), before);
+    }
+}
+
+#[test]
+fn the_package_has_the_version_of_the_binaries() {
+    let host = hosts_with_package().next().expect("Debian 12");
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(host.run("dpkg-query --show cnm"), format!("cnm\t{version}-1\n"));
+    for program in ["cnm", "overlay-agent", "/usr/lib/cni/bridge", "/usr/lib/cni/cnm-resolver"] {
+        assert!(host.run(&format!("{program} --version")).contains(version), "{program}");
+    }
+}
+
+#[test]
+fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
+    const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
+    let host = hosts_with_package().last().expect("Debian 13");
+    Plugins::released("22bfaad").copy_to(&host, "/root/old");
+    host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
+    host.run("install -t /usr/lib/cni /root/old/cnm-plugins /root/old/cnm-resolver");
+    let users = DaemonUsers::new(&host);
+    host.run("cp /etc/cni/overlay-agent.toml /etc");
+
+    let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
+    systemd.run("systemctl start overlay-agent");
+    eventually("the agent answers", || {
+        systemd.try_run("cnm overlay").status.success().then_some(()).ok_or_else(String::new)
+    });
+    users.connect(|line| systemd.run(&format!("cnm {line}")));
+    // Like the unit of 1d1cf5d.
+    systemd.run(&format!("sed -i /^StateDirectory/d {UNIT}"));
+    systemd.run("systemctl daemon-reload");
+
+    // The second time, the daemons are those of the package.
+    for _ in 0..2 {
+        users.assert_undisturbed(&[], || {
+            let upgraded = systemd.try_run(&format!("dpkg --install {PACKAGE}"));
+            assert!(upgraded.expect_success().contains("3 connections are intact"), "{}", upgraded.error_text());
+        });
+        let daemons = list_daemons(&systemd.machine().processes());
+        assert_eq!(daemons, [("cnm-resolver", false), ("dhcp daemon", false), ("overlay-agent", false)]);
+        assert_eq!(
+            systemd.run("systemctl show --property=StateDirectory --value overlay-agent"),
+            "cni/overlay-agent\n"
+        );
+        let units = systemd.run("systemctl list-units --plain --no-legend --state=running cnm-resolver-* cni-dhcp-*");
+        assert_eq!(units.lines().count(), 2, "{units}");
     }
 }
 

@@ -171,13 +171,16 @@ fn systemd_starts_the_server_in_a_unit_of_its_own() {
     let one = web.attach(&host, "one", &[]);
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     web.detach(&host, &one);
-    host.write_file("/run/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nshift 2\nexec \"$@\"\n");
+    host.write_file("/run/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nshift 3\nexec \"$@\"\n");
     host.run("chmod +x /run/systemd-run");
     host.run("mount --bind /run/systemd-run /usr/bin/systemd-run");
     let two = web.attach(&host, "two", &[]);
     two.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
     let arguments = host.read_file("/run/arguments").expect("systemd-run was called");
-    assert!(arguments.starts_with("--quiet --scope /") && arguments.trim().ends_with("/cnm-resolver"), "{arguments}");
+    assert!(
+        arguments.starts_with("--quiet --collect --scope /") && arguments.trim().ends_with("/cnm-resolver"),
+        "{arguments}"
+    );
     web.detach(&host, &two);
 }
 
@@ -190,4 +193,33 @@ fn older_versions_of_the_configuration_work() {
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     assert_eq!(one.result["dns"]["nameservers"][0], "127.0.0.11");
     web.detach(&host, &one);
+}
+
+#[test]
+fn sockets_of_clients_are_no_other_dns_server() {
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let one = web.attach(&host, "one", &[]);
+    let _clients = one.sandbox.enter(|| {
+        let connected = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a socket");
+        connected.connect((RESOLVER, 53)).expect("connect");
+        (connected, UdpSocket::bind((RESOLVER, 0)).expect("a socket"))
+    });
+    kill_servers(&host);
+    let two = web.attach(&host, "two", &[]);
+    one.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
+}
+
+#[test]
+fn check_reports_that_another_dns_server_has_ended_and_repair_replaces_it() {
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let sandbox = host.sandbox("one");
+    sandbox.run("ip link set lo up");
+    let server = sandbox.enter(|| UdpSocket::bind((RESOLVER, 53)).expect("a socket"));
+    let one = web.connect(&host, sandbox, "eth0", &[]);
+    web.check(&host, &one).succeeds_silently();
+
+    drop(server);
+    web.check(&host, &one).fails_with(100, &["no DNS server answers at 127.0.0.11"]);
+    web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
+    one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
 }

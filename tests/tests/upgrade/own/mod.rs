@@ -1,5 +1,6 @@
 //! An upgrade of a host with containers in all kinds of networks.
 
+mod daemons;
 mod reference;
 mod released;
 

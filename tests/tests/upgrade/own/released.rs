@@ -1,4 +1,4 @@
-//! The latest released version.
+//! Released versions.
 
 mod scale;
 
@@ -9,12 +9,22 @@ use serde_json::json;
 
 use super::assert_upgrade;
 
-/// Wrong results of the released version that are corrected: a container in an overlay did not reach its own published port.
+/// Wrong results of 1d1cf5d that are corrected: a container in an overlay did not reach its own published port.
 const CORRECTED: [&str; 1] = ["X is new: overlay: X to port at 198.51.100.1"];
 
 #[test]
-fn containers_of_the_released_version_stay_connected() {
-    assert_upgrade(&Plugins::released(), &all_networks(), &CORRECTED);
+fn containers_of_1d1cf5d_stay_connected() {
+    assert_upgrade(&Plugins::released("1d1cf5d"), &all_networks(), &CORRECTED);
+}
+
+#[test]
+fn containers_of_22bfaad_stay_connected() {
+    assert_upgrade(&Plugins::released("22bfaad"), &all_networks(), &[]);
+}
+
+#[test]
+fn install_replaces_the_daemons_of_22bfaad() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("22bfaad"));
 }
 
 /// Attaches a container on each host.
@@ -41,8 +51,17 @@ fn wait_until_connected(containers: &[(Sandbox, AddResult)]) {
 }
 
 #[test]
-fn overlays_work_before_and_after_the_agent_is_restarted() {
-    let (old, new) = (Plugins::released(), Plugins::under_test());
+fn overlays_of_1d1cf5d_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("1d1cf5d");
+}
+
+#[test]
+fn overlays_of_22bfaad_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("22bfaad");
+}
+
+fn assert_overlays_work(commit: &str) {
+    let (old, new) = (Plugins::released(commit), Plugins::under_test());
     let cluster = Cluster::build_with_plugins(Plan::hosts(2).loopback(), old.clone());
     let mut agents = Agents::start(&cluster);
     let first = attach(&cluster, "shop", 94, "one", &old);
@@ -62,10 +81,10 @@ fn overlays_work_before_and_after_the_agent_is_restarted() {
     }
 }
 
-/// Hosts of the released version do not claim their part of the subnet: their address selects it.
+/// Hosts of 1d1cf5d do not claim their part of the subnet: their address selects it.
 #[test]
 fn hosts_of_both_versions_have_different_parts_of_the_subnet() {
-    let (old, new) = (Plugins::released(), Plugins::under_test());
+    let (old, new) = (Plugins::released("1d1cf5d"), Plugins::under_test());
     // On a routed underlay, the address of each host ends with 1.
     let cluster = Cluster::build_with_plugins(Plan::hosts(3), new.clone());
     let mut agents = Agents::configure(&cluster);

@@ -1,4 +1,4 @@
-//! 25 hosts, most of them with the released version at first.
+//! 25 hosts, most of them with released versions at first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
     eprintln!("OVERLAY_SEED={seed}");
     let mut random = Random(seed);
-    let (old, new) = (Plugins::released(), Plugins::under_test());
+    let (releases, new) = (["1d1cf5d", "22bfaad"].map(Plugins::released), Plugins::under_test());
     let cluster = Cluster::build_with_plugins(Plan::hosts(MOST_HOSTS).switched(), new.clone());
     let mut agents = Agents::configure(&cluster);
     let seeds = [1, 2].map(|host| cluster.host(host).vtep(Family::V4).to_string());
@@ -36,7 +36,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         // Without `address`, the agent follows that of the host.
         let text = format!("name = {:?}\nseeds = {seeds:?}\nkey = {AGENT_KEY:?}\n", host.label());
         host.write_file("/run/overlay-agent.toml", text);
-        let plugins = if host.number() % 5 == 0 { &new } else { &old };
+        let plugins = if host.number() % 5 == 0 { &new } else { &releases[host.number() % 2] };
         versions.insert(host.number(), plugins);
         agents.restart_with(host, plugins);
     }

@@ -1,0 +1,179 @@
+//! `cnm upgrade`: switches systemd, the daemons and the running containers to the installed version.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use cni::Error;
+use libcni::runtime::Runtime;
+use serde_json::json;
+use system::daemon::{UPGRADE_INTERVAL, has_systemd};
+use system::file::is_same_file;
+use system::programs;
+use system::running::{self, RunningProcess, Signal};
+use system::upgrade::Relaunch;
+
+use super::repair::repair;
+use crate::arguments::RepairArguments;
+use crate::output::{Output, Style};
+
+/// How long a daemon may need to execute its new binary, or a supervisor to start it again.
+const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
+/// How long a resolver may need to take over from the previous one.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between two looks at the processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
+pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
+    if has_systemd() {
+        // The agent's unit may have changed, and a process gets its settings only when it starts.
+        let reloaded = systemctl(&["daemon-reload"]).and_then(|_| try_restart("overlay-agent.service"));
+        reloaded.unwrap_or_else(|error| eprintln!("warning: {error}"));
+    }
+
+    let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
+    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
+    // Daemons after 22bfaad execute their new binaries by themselves.
+    wait_until(RESTART_TIMEOUT, || !daemons.iter().any(OldDaemon::is_still_old));
+    let mut replaced = Vec::new();
+    for daemon in daemons {
+        let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
+        match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
+            Ok(()) => replaced.push(name),
+            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart it"),
+        }
+    }
+
+    let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
+    let mut json = json!({"replaced": replaced});
+    match repair(runtime, &RepairArguments::default(), Style::PLAIN) {
+        Ok(repaired) => {
+            text.push_str(&repaired.text);
+            json["repaired"] = repaired.json;
+        }
+        Err(error) => eprintln!("warning: {error}"),
+    }
+    Ok(Output::new(text, json))
+}
+
+fn systemctl(arguments: &[&str]) -> io::Result<String> {
+    programs::find("systemctl", "systemd")
+        .and_then(|path| programs::run(&path, arguments, ""))
+        .map_err(io::Error::other)
+}
+
+/// Restarts a unit if it runs. `systemctl try-restart` fails for one that does not exist.
+fn try_restart(unit: &str) -> io::Result<()> {
+    if systemctl(&["is-active", unit]).is_ok() { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
+}
+
+/// Waits until a condition is true. Returns `false` after the timeout.
+fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let start = Instant::now();
+    while !condition() {
+        if start.elapsed() > timeout {
+            return false;
+        }
+        #[expect(clippy::disallowed_methods, reason = "no event reports that a process has executed another binary")]
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
+}
+
+/// The daemons of cnm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Resolver,
+    Dhcp,
+    Agent,
+}
+
+/// A daemon whose binary was replaced.
+struct OldDaemon {
+    kind: Kind,
+    process: RunningProcess,
+    /// The path of the new binary.
+    program: PathBuf,
+}
+
+impl OldDaemon {
+    /// `None` if the process is no such daemon of this host: one of root, or the resolver of a rootless user.
+    fn of(process: RunningProcess) -> Option<Self> {
+        let mut program = deleted_binary(&process)?;
+        let kind = match program.file_name()?.to_str()? {
+            dns::PROGRAM => Kind::Resolver,
+            "overlay-agent" => Kind::Agent,
+            "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => Kind::Dhcp,
+            _ => return None,
+        };
+        if kind == Kind::Dhcp {
+            // The daemon of the reference plugin would lose its leases. Only that of cnm has this help text.
+            let help = b"dhcp daemon: renews the leases";
+            fs::read(process.path("exe")).ok()?.windows(help.len()).find(|bytes| bytes == help)?;
+            program.set_file_name("dhcp");
+        }
+
+        // A container may have its own installation at the same path.
+        let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
+        let is_of_root = process.status("Uid")?.split_whitespace().next()? == "0";
+        let is_on_host = if is_of_root {
+            process.shares_namespace("user")
+                && process.shares_namespace("net")
+                && (process.shares_namespace("mnt") || main_process_of_service(&process).is_some())
+        } else {
+            kind == Kind::Resolver
+        };
+        (has_same_binary && is_on_host && process.shares_namespace("pid")).then_some(Self { kind, process, program })
+    }
+
+    fn is_still_old(&self) -> bool {
+        deleted_binary(&self.process).is_some()
+    }
+
+    /// Replaces a daemon of 1d1cf5d or 22bfaad.
+    fn replace(&self) -> io::Result<()> {
+        let Self { kind, process, program } = self;
+        // A new resolver takes over the sockets of the old one, and ends it.
+        if *kind == Kind::Resolver && process.shares_namespace("user") {
+            return dns::start_resolver(program).map_err(io::Error::other);
+        }
+        if *kind == Kind::Resolver {
+            Relaunch::of(process, program)?.start()?;
+            let has_ended = wait_until(TAKEOVER_TIMEOUT, || !self.is_still_old());
+            return if has_ended { Ok(()) } else { Err(io::Error::other("the new one has not taken over")) };
+        }
+        if let Some(unit) = main_process_of_service(process) {
+            return systemctl(&["restart", &unit]).map(drop);
+        }
+
+        let arguments = process.arguments();
+        let relaunch = Relaunch::of(process, program)?;
+        process.end(Signal::SIGTERM)?;
+        let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
+        if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
+            // A plugin has started it.
+            return dhcp::start_daemon(program, Path::new(socket));
+        }
+
+        // A supervisor may start it again. Otherwise a person has started it.
+        let is_successor = |other: RunningProcess| {
+            is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
+        };
+        let is_restarted = wait_until(RESTART_TIMEOUT, || running::list().is_ok_and(|mut all| all.any(is_successor)));
+        if is_restarted { Ok(()) } else { relaunch.start() }
+    }
+}
+
+/// The path that the binary of a process had, if it was deleted or replaced.
+fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
+    Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(" (deleted)")?.into())
+}
+
+/// The systemd service whose main process this is.
+fn main_process_of_service(process: &RunningProcess) -> Option<String> {
+    let unit = process.service().filter(|_| has_systemd())?;
+    let main = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
+    (main.trim() == process.id().to_string()).then_some(unit)
+}

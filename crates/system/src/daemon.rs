@@ -1,0 +1,207 @@
+//! Starts a daemon when a plugin needs it, and lets a daemon execute its new binary after an upgrade.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl, open};
+use nix::sys::signal::SigSet;
+use nix::sys::stat::Mode;
+
+use crate::log::{self, DAEMON_NAME};
+use crate::process::{self, Call, Limits, own_path, prepare_child};
+use crate::programs;
+
+/// How long a daemon may need to start. With 1,000 sandboxes, the resolver needs half a second.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between two tests whether a daemon is ready.
+const READY_INTERVAL: Duration = Duration::from_millis(1);
+/// How often a daemon looks whether its binary was replaced.
+pub const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
+/// The only variables that a daemon inherits. `systemd-run --user` needs them.
+const INHERITED_VARIABLES: [&str; 2] = ["XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS"];
+
+/// Whether systemd runs (`sd_booted(3)`).
+#[must_use]
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
+
+/// Whether [`Daemon::start`] has started this process.
+#[must_use]
+pub fn is_started_on_demand() -> bool {
+    env::var_os(DAEMON_NAME).is_some()
+}
+
+/// A daemon that runs as long as containers need it.
+#[derive(Debug, Clone, Copy)]
+pub struct Daemon<'a> {
+    /// Its name in the log, and the prefix of its systemd unit.
+    pub name: &'a str,
+    /// Its binary.
+    pub program: &'a Path,
+    /// Its arguments.
+    pub arguments: &'a [&'a str],
+    /// The file for its log, if it is no systemd service.
+    pub log: &'a Path,
+}
+
+impl Daemon<'_> {
+    /// Starts the daemon in the background, and waits until `is_ready` returns true.
+    ///
+    /// # Errors
+    /// If it does not start. The error has what it has printed.
+    pub fn start(&self, mut is_ready: impl FnMut() -> bool) -> io::Result<()> {
+        let program = std::path::absolute(self.program)?.into_os_string();
+        let direct: Vec<OsString> = [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
+        let in_unit = self.systemd_run().map(|prefix| [prefix, direct.clone()].concat());
+
+        for command in in_unit.into_iter().chain([direct]) {
+            if wait_until_ready(self.spawn(&command)?, &mut is_ready)? {
+                return Ok(());
+            }
+        }
+        Err(io::Error::other(fs::read_to_string(self.log).unwrap_or_default().trim()))
+    }
+
+    /// The command that gives the daemon a unit of its own. `None` without systemd.
+    ///
+    /// systemd ends all processes of a session or service with it. It starts a service again if it was killed, but a
+    /// service is in the namespaces of systemd. So from other namespaces, only a scope is possible.
+    fn systemd_run(&self) -> Option<Vec<OsString>> {
+        let systemd_run = has_systemd().then(|| programs::find("systemd-run", "systemd").ok())??;
+        let namespace = |process: &str, kind: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
+        let is_beside_systemd = ["mnt", "net", "pid", "user"]
+            .into_iter()
+            .all(|kind| namespace("self", kind).is_some_and(|inode| Some(inode) == namespace("1", kind)));
+
+        let name = self.name;
+        let options = if is_beside_systemd {
+            format!(
+                "--unit={name}-{} --setenv={DAEMON_NAME}={name} -pSyslogIdentifier={name} -pLimitNOFILE=524288 \
+                 -pRestart=on-failure -pRestartSec=300ms -pStartLimitIntervalSec=0",
+                std::process::id()
+            )
+        } else if is_in_user_namespace() {
+            "--user --scope".to_owned()
+        } else {
+            "--scope".to_owned()
+        };
+        let options = ["--quiet", "--collect"].into_iter().chain(options.split(' ')).map(OsString::from);
+        Some([systemd_run.into_os_string()].into_iter().chain(options).collect())
+    }
+
+    /// Starts a command in a session of its own, without the environment and the OOM score of the container runtime.
+    fn spawn(&self, command: &[OsString]) -> io::Result<Child> {
+        let log = File::options().append(true).create(true).open(self.log)?;
+        log.set_len(0)?;
+        #[expect(clippy::disallowed_methods, reason = "its output is not mixed with the result")]
+        let mut daemon = Command::new(&command[0]);
+        daemon.args(&command[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        daemon.env_clear().env(DAEMON_NAME, self.name);
+        daemon.envs(INHERITED_VARIABLES.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
+        // In the runtime's working directory, it would prevent that its file system is unmounted.
+        daemon.current_dir("/");
+
+        // SAFETY: the function runs in the forked child before exec. It neither allocates nor takes a lock.
+        unsafe { daemon.pre_exec(detach) };
+        daemon.spawn()
+    }
+}
+
+/// Runs in the child before exec: it gets its own session, and inherits no descriptors, signal mask or OOM score.
+pub(crate) fn detach() -> io::Result<()> {
+    nix::unistd::setsid()?;
+    SigSet::empty().thread_set_mask()?;
+    // Ignore errors: only a privileged process may lower the score.
+    let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
+        .and_then(|score| nix::unistd::write(score, b"0"));
+    prepare_child(None)
+}
+
+/// Waits until a daemon is ready. Returns `false` if the command that starts it fails.
+#[expect(clippy::disallowed_methods, reason = "systemd-run ends before the daemon is ready, so no event reports it")]
+fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> io::Result<bool> {
+    let start = Instant::now();
+    while !is_ready() {
+        if command.try_wait()?.is_some_and(|status| !status.success()) {
+            return Ok(false);
+        }
+        if start.elapsed() > START_TIMEOUT {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it was not ready after {START_TIMEOUT:?}")));
+        }
+        thread::sleep(READY_INTERVAL);
+    }
+    Ok(true)
+}
+
+/// Whether root is another user outside of this user namespace (user_namespaces(7)).
+fn is_in_user_namespace() -> bool {
+    let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    !map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
+/// The binary that has replaced that of this process.
+#[derive(Debug)]
+pub struct NewBinary {
+    path: PathBuf,
+    /// What it prints for `--version`.
+    pub version: String,
+}
+
+/// Calls `notify` once, in another thread, when the binary of this process was replaced by one that works.
+pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
+    let path = own_path().filter(|path| path.is_absolute()).map(Path::to_owned).or_else(|| env::current_exe().ok());
+    let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
+
+    let watch = move || {
+        let mut refused = None;
+        loop {
+            #[expect(clippy::disallowed_methods, reason = "a user has only few inotify instances")]
+            thread::sleep(UPGRADE_INTERVAL);
+            let Ok(file) = fs::metadata(&path) else { continue };
+            let state = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+            if (file.dev(), file.ino()) == (running.dev(), running.ino()) || state == refused {
+                continue;
+            }
+            match read_version(&path) {
+                Some(version) => return notify(NewBinary { path, version }),
+                None => log::warn(format!("{} was replaced, but the new binary does not work", path.display())),
+            }
+            refused = state;
+        }
+    };
+    if let Err(error) = thread::Builder::new().stack_size(256 << 10).spawn(watch) {
+        log::warn(format!("an upgrade will not be noticed: {error}"));
+    }
+}
+
+/// The first line of `--version`. `None` if the binary is incomplete or for another machine.
+fn read_version(program: &Path) -> Option<String> {
+    let limits = Limits { time: Some(START_TIMEOUT), ..Limits::default() };
+    let output = process::run(&Call { arguments: &["--version"], limits, ..Call::new(program) }).ok()?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    text.lines().next().filter(|_| output.status.success()).map(str::to_owned)
+}
+
+impl NewBinary {
+    /// Executes the binary in place of this process, with the same arguments. It inherits `descriptors`. Returns only if
+    /// that fails.
+    #[must_use]
+    pub fn execute(&self, descriptors: &[BorrowedFd<'_>]) -> io::Error {
+        log::info(format!("executing the new {}: {}", self.path.display(), self.version));
+        for descriptor in descriptors {
+            if let Err(errno) = fcntl(descriptor.as_fd(), FcntlArg::F_SETFD(FdFlag::empty())) {
+                return errno.into();
+            }
+        }
+        process::replace_process(&self.path, env::args_os().skip(1))
+    }
+}

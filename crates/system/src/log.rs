@@ -1,0 +1,72 @@
+//! The log of a daemon: one line on stderr for each message.
+
+use std::fmt::{self, Display};
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixDatagram;
+
+/// The environment variable with the name of a daemon that [`Daemon::start`](crate::daemon::Daemon::start) has started.
+pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
+/// The log file of such a daemon is emptied at this size, because it is in memory and nothing rotates it.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// How important a message is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    /// Something has failed.
+    Error = 3,
+    /// Something is wrong, and the daemon goes on.
+    Warn = 4,
+    /// A normal event.
+    Info = 6,
+    /// For developers.
+    Debug = 7,
+}
+
+impl Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Error => "ERROR",
+            Self::Warn => "WARN",
+            Self::Info => "INFO",
+            Self::Debug => "DEBUG",
+        })
+    }
+}
+
+/// Logs a failure.
+pub fn error(message: impl Display) {
+    write(Level::Error, message);
+}
+
+/// Logs something that is wrong, but does not stop the daemon.
+pub fn warn(message: impl Display) {
+    write(Level::Warn, message);
+}
+
+/// Logs a normal event.
+pub fn info(message: impl Display) {
+    write(Level::Info, message);
+}
+
+/// Logs a message, without the time: the journal adds it. Errors are ignored, because there is no other place for them.
+///
+/// If a plugin has started the daemon, and stderr is its log file, the message is also sent to syslog.
+pub fn write(level: Level, message: impl Display) {
+    if let Ok(name) = std::env::var(DAEMON_NAME)
+        && let Ok(file) = io::stderr().as_fd().try_clone_to_owned().map(File::from)
+        && let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.is_file())
+    {
+        if metadata.len() > MAX_FILE_BYTES {
+            let _ = file.set_len(0);
+        }
+        // syslog(3): 24 is the facility of daemons.
+        let line = format!("<{}>{name}[{}]: {message}", 24 + level as u8, std::process::id());
+        let _ = UnixDatagram::unbound().and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            socket.send_to(line.as_bytes(), "/dev/log")
+        });
+    }
+    let _ = io::stderr().write_all(format!("{level:>5} {message}\n").as_bytes());
+}

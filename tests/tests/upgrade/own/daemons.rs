@@ -1,0 +1,96 @@
+//! `cnm install` on a host without systemd, while all daemons run.
+
+use cnm_tests::daemons::{DaemonUsers, list_daemons};
+use cnm_tests::{Host, Plugins, eventually};
+
+/// Connects a container like rootless podman, in namespaces of a user. Its last process stays in the sandbox.
+const ROOTLESS: &str = "
+cd /; mount -t tmpfs tmpfs /run; mount -t tmpfs tmpfs /var/lib; ip link set lo up
+export NETCONFPATH=/run/net.d
+/usr/local/bin/cnm create web; /usr/local/bin/cnm sandbox create web; /usr/local/bin/cnm connect web web
+exec nsenter --net=/run/netns/web sleep 600";
+
+#[test]
+fn daemons_execute_their_new_binaries() {
+    assert_daemons_are_replaced(&Plugins::under_test());
+}
+
+#[test]
+fn a_daemon_goes_on_until_its_new_binary_works() {
+    let host = host_with(&Plugins::under_test());
+    let _web = host.sandbox("web");
+    host.run("/usr/local/bin/cnm create web");
+    host.run("/usr/local/bin/cnm connect web web");
+
+    host.run("install /bin/false /opt/cni/bin/cnm-resolver");
+    eventually("the resolver refuses the binary", || {
+        let log = host.read_file("/run/cnm-dns/resolver.log").unwrap_or_default();
+        if log.contains("the new binary does not work") { Ok(()) } else { Err(log) }
+    });
+    host.run("/usr/local/bin/cnm check web web");
+
+    // Without `cnm install`, as by tar or cp.
+    host.run("install /run/old/cnm-resolver /opt/cni/bin/cnm-resolver");
+    eventually("the resolver executes it", || match list_daemons(&host.processes()) {
+        daemons if daemons == [("cnm-resolver", false)] => Ok(()),
+        daemons => Err(format!("{daemons:?}")),
+    });
+    host.run("/usr/local/bin/cnm disconnect web web");
+}
+
+/// A host on which these binaries are installed.
+fn host_with(binaries: &Plugins) -> Host {
+    let host = Host::new();
+    for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
+        host.run(&format!("mount -t tmpfs -o mode=755 tmpfs {directory}"));
+    }
+    binaries.copy_to(&host, "/run/old");
+    host.run("/run/old/cnm install");
+    host.run("install -D -t /usr/local/bin /run/old/cnm /run/old/overlay-agent");
+    host
+}
+
+/// Installs the binaries under test over `old`, whose daemons run: one of each for root, and a resolver for a user.
+pub(super) fn assert_daemons_are_replaced(old: &Plugins) {
+    let host = host_with(old);
+    let users = DaemonUsers::new(&host);
+    let _agent = host.start("/usr/local/bin/overlay-agent", &["--config", "/etc/cni/overlay-agent.toml"]);
+    let wait_for_agent = || {
+        eventually("the agent answers", || match host.try_run("/usr/local/bin/cnm overlay") {
+            finished if finished.status.success() => Ok(()),
+            finished => Err(finished.error_text()),
+        });
+    };
+    wait_for_agent();
+    users.connect(|line| host.run(&format!("/usr/local/bin/cnm {line}")));
+
+    let as_user = "--reuid=1000 --regid=1000 --clear-groups unshare --user --map-root-user --net --mount sh -ec";
+    let user = host.start("setpriv", &as_user.split(' ').chain([ROOTLESS]).collect::<Vec<_>>());
+    let process = format!("/proc/{}", user.pid());
+    eventually("the user's container runs", || {
+        let name = std::fs::read_to_string(format!("{process}/comm")).unwrap_or_default();
+        if name == "sleep\n" { Ok(()) } else { Err(name) }
+    });
+    let rootless = host.open_sandbox("rootless", &format!("{process}/ns/net"));
+
+    host.plugins().copy_to(&host, "/run/new");
+    let mut output = String::new();
+    users.assert_undisturbed(&[&rootless], || {
+        let installed = host.try_run("/run/new/cnm install");
+        output = installed.expect_success();
+        assert_eq!(installed.error_text(), "");
+    });
+    assert!(output.ends_with("3 connections are intact\n"), "{output}");
+    wait_for_agent();
+    assert_eq!(
+        list_daemons(&host.processes()),
+        [("cnm-resolver", false), ("dhcp daemon", false), ("overlay-agent", false)]
+    );
+
+    // The user's resolver runs the new binary, with no more privileges than before.
+    let resolver =
+        host.run(&format!("pgrep --ns {} --nslist user,mnt --uid 1000 --runstates S,R,D -x cnm-resolver", user.pid()));
+    assert_eq!(host.run(&format!("readlink /proc/{}/exe", resolver.trim())), "/opt/cni/bin/cnm-resolver\n");
+    host.run(&format!("kill {resolver}"));
+    host.kill_processes("overlay-agent");
+}
