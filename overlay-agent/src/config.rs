@@ -28,9 +28,9 @@ pub struct Config {
     /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
     pub seeds: Vec<String>,
     /// The keys that encrypt the datagrams.
-    pub keys: Keys,
+    pub(crate) keys: Keys,
     /// What WireGuard gets from them. Empty without a key: then no network is encrypted.
-    pub preshared_keys: PresharedKeys,
+    pub(crate) preshared_keys: PresharedKeys,
     /// Whether there is no key.
     pub insecure: bool,
     /// The address of this host that the other agents use. By default, the source address of packets to the first seed.
@@ -44,10 +44,10 @@ pub struct Config {
 }
 
 #[derive(Deserialize)]
-struct File {
+struct ConfigFile {
     #[serde(default)]
     seeds: Vec<String>,
-    key: Option<OneOrMore>,
+    key: Option<KeySetting>,
     #[serde(default)]
     insecure: bool,
     address: Option<IpAddr>,
@@ -58,16 +58,16 @@ struct File {
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "a key, or a list of keys")]
-enum OneOrMore {
-    One(String),
-    More(Vec<String>),
+enum KeySetting {
+    Single(String),
+    List(Vec<String>),
 }
 
 impl Config {
     /// Reads the file.
     ///
     /// # Errors
-    /// When it does not exist or is not valid. The text says how to correct it.
+    /// When it does not exist or is not valid. The error says how to correct it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = match std::fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
@@ -77,6 +77,7 @@ impl Config {
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
         let config = Self::parse(&text).with_context(|| format!("{} is not valid", path.display()))?;
+
         let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
         if mode & 0o077 != 0 && !config.insecure {
             let path = path.display();
@@ -90,18 +91,20 @@ impl Config {
     /// Checks the text of a configuration file.
     ///
     /// # Errors
-    /// When it is not valid. The text says how to correct it.
+    /// When it is not valid. The error says how to correct it.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         for key in text.parse::<toml::Table>()?.keys() {
             check_setting(key)?;
         }
-        let file: File = toml::from_str(text)?;
+
+        let file: ConfigFile = toml::from_str(text)?;
         if let Some(metrics) = file.metrics {
             ensure!(
                 metrics.ip().is_loopback(),
                 "metrics: {metrics} is not a loopback address: use one like 127.0.0.1:9794"
             );
         }
+
         let keys = decode_keys(file.key, file.insecure)?;
         Ok(Self {
             seeds: file.seeds,
@@ -129,32 +132,32 @@ fn check_setting(name: &str) -> anyhow::Result<()> {
     if SETTINGS.contains(&name) {
         return Ok(());
     }
-    let distance = |known: &str| strsim::levenshtein(&name.to_ascii_lowercase(), known);
+
+    let distances = SETTINGS.map(|setting| (strsim::levenshtein(&name.to_ascii_lowercase(), setting), setting));
     // At most two of five letters may differ.
-    let similar = SETTINGS.into_iter().filter(|known| distance(known) * 5 <= known.len().max(name.len()) * 2);
-    match similar.min_by_key(|known| distance(known)) {
-        Some(similar) => bail!("unknown setting `{name}`: did you mean `{similar}`?"),
+    let similar = distances.into_iter().filter(|(distance, setting)| distance * 5 <= setting.len().max(name.len()) * 2);
+    match similar.min() {
+        Some((_, similar)) => bail!("unknown setting `{name}`: did you mean `{similar}`?"),
         None => bail!("unknown setting `{name}`: use one of {}", SETTINGS.join(", ")),
     }
 }
 
 /// The keys in the file. Empty with `insecure = true`.
-fn decode_keys(key: Option<OneOrMore>, insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
-    let texts = match key {
-        Some(OneOrMore::One(text)) => vec![text],
-        Some(OneOrMore::More(texts)) => texts,
+fn decode_keys(key: Option<KeySetting>, insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
+    let encoded = match key {
+        Some(KeySetting::Single(key)) => vec![key],
+        Some(KeySetting::List(keys)) => keys,
         None => vec![],
     };
-    match (texts.is_empty(), insecure) {
-        (true, true) => return Ok(vec![]),
+
+    match (encoded.is_empty(), insecure) {
         (true, false) => bail!(
             "no key: run `overlay-agent --new-key` once, and write `key = \"…\"` with its output to the file on all hosts. \
              If everybody in the network may change the overlays, write `insecure = true` instead"
         ),
         (false, true) => bail!("`insecure = true` and `key` exclude each other: remove one of them"),
-        (false, false) => {}
+        (true, true) | (false, false) => encoded.iter().map(|key| decode_key(key)).collect(),
     }
-    texts.iter().map(|text| decode_key(text)).collect()
 }
 
 fn decode_key(text: &str) -> anyhow::Result<[u8; KEY_SIZE]> {

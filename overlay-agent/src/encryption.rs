@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use agent_protocol::Check;
 use tracing::info;
 
-use crate::agent::STALE_TIME;
-use crate::cluster::{Cluster, HostId, OwnAddresses, Problem, network_problem};
+use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::wireguard::{Tunnels, tunnel_address};
+use crate::host::{HostId, OwnAddresses, tunnel_address};
+use crate::problem::{Problem, network_problem};
+use crate::wireguard::Tunnels;
 
 /// The tunnels of this host, or why it has none.
 pub(crate) struct Encryption {
@@ -30,18 +31,19 @@ impl Encryption {
         if let Err(reason) = &tunnels {
             info!("networks cannot be encrypted: {reason}");
         }
+
         let tunnel: Option<IpAddr> = tunnels.as_ref().ok().map(|_| tunnel_address(id).into());
         Self { tunnels, addresses: OwnAddresses { outside, tunnel, is_behind_nat }, error: None }
     }
 
-    /// Connects with the other hosts, and tells them how they reach this one.
+    /// Connects with the other hosts, and advertises how they reach this one.
     pub(crate) fn update(&mut self, cluster: &mut Cluster, config: &Config) {
         let Ok(tunnels) = &mut self.tunnels else { return };
         let (hosts, is_behind_nat) = (cluster.tunnel_hosts(), self.addresses.is_behind_nat);
-        match tunnels.update(&hosts, &config.preshared_keys, is_behind_nat, cluster.is_seed(), STALE_TIME) {
+        match tunnels.update(&hosts, &config.preshared_keys, is_behind_nat, cluster.members().is_seed()) {
             Ok(tunnel) => {
                 self.error = None;
-                cluster.set_tunnel(Some(tunnel));
+                cluster.set_tunnel(tunnel);
             }
             Err(error) => self.error = Some(format!("the connections of encrypted networks: {error}")),
         }

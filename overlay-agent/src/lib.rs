@@ -1,15 +1,17 @@
-//! The control plane of overlay networks: one process on each host.
+//! The control plane of overlay networks: one daemon on each host.
 //!
-//! It reads this host's containers from the kernel, tells the other hosts about them, and writes the containers of the other
-//! hosts to the kernel. The plugin `vxlan-overlay` creates the networks.
+//! It reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes the
+//! containers of the other hosts to the kernel. The plugin `vxlan-overlay` creates the networks.
 
 #![forbid(unsafe_code)]
 
 pub mod agent;
+mod clock;
 pub mod cluster;
 pub mod config;
 mod encryption;
-pub mod ingress;
+pub mod host;
+mod ingress;
 pub mod kernel;
 pub mod metrics;
 mod names;
@@ -18,10 +20,12 @@ pub mod notifications;
 mod own_address;
 mod paths;
 pub mod ping;
+mod problem;
 pub mod program;
 pub mod signals;
 pub mod socket;
-pub mod state;
-pub mod status;
-pub mod transport;
-pub mod wireguard;
+mod state;
+mod status;
+mod transport;
+mod upgrade;
+mod wireguard;

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
+use agent_protocol::status::Status;
+use agent_protocol::{Request, Response};
 use anyhow::Context;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -14,15 +15,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::socket::{Client, Request, Response};
-use crate::status::Status;
+use crate::socket::{ACCEPT_PAUSE, CONNECTION_TIMEOUT, Client};
 
-/// How long a connection may last.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest request, in bytes.
-const MAX_REQUEST: u64 = 16 * 1024;
-/// Pause after a connection could not be accepted. The reason is usually that too many files are open.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const MAX_REQUEST_BYTES: u64 = 16 * 1024;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -36,7 +31,7 @@ pub async fn serve(address: SocketAddr, client: Client) -> anyhow::Result<()> {
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(timeout(TIMEOUT, respond(stream, client.clone())))),
+                Ok((stream, _)) => drop(tokio::spawn(timeout(CONNECTION_TIMEOUT, respond(stream, client.clone())))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             }
         }
@@ -45,12 +40,13 @@ pub async fn serve(address: SocketAddr, client: Client) -> anyhow::Result<()> {
 }
 
 async fn respond(mut stream: TcpStream, client: Client) -> io::Result<()> {
-    let mut request = BufReader::new((&mut stream).take(MAX_REQUEST));
+    let mut request = BufReader::new((&mut stream).take(MAX_REQUEST_BYTES));
     let mut line = String::new();
     // An empty line ends the request.
     while request.read_line(&mut line).await? > 0 && !line.trim_end().is_empty() {
         line.clear();
     }
+
     let Some(Response::Status(status)) = client.send(Request::Status {}).await else { return Ok(()) };
     let body = encode_metrics(&status).map_err(io::Error::other)?;
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -70,6 +66,7 @@ fn encode_metrics(status: &Status) -> Result<String, std::fmt::Error> {
             round_trip.get_or_create(&labels).set(seconds);
         }
     }
+
     let endpoints = Family::<Labels, Gauge>::default();
     for network in &status.networks {
         for endpoint in &network.endpoints {
@@ -77,10 +74,12 @@ fn encode_metrics(status: &Status) -> Result<String, std::fmt::Error> {
             endpoints.get_or_create(&labels).inc();
         }
     }
+
     let refused = Family::<Labels, Counter>::default();
     for (reason, count) in &status.refused_datagrams {
         refused.get_or_create(&vec![("reason", reason.clone())]).inc_by(*count);
     }
+
     let (problems, sent, received) = (Gauge::<i64>::default(), Counter::<u64>::default(), Counter::<u64>::default());
     problems.set(i64::try_from(status.problems.len()).unwrap_or(i64::MAX));
     sent.inc_by(status.sent_bytes);
@@ -93,6 +92,7 @@ fn encode_metrics(status: &Status) -> Result<String, std::fmt::Error> {
     registry.register_with_unit("sent", "Bytes sent to other agents", Unit::Bytes, sent);
     registry.register_with_unit("received", "Bytes received from other agents", Unit::Bytes, received);
     registry.register("refused_datagrams", "Datagrams that were refused", refused);
+
     let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)

@@ -4,8 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub use agent_protocol::{Definition, Endpoint, IngressPort, Vni};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
+
+/// The networks of this host.
+pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
+/// What the other hosts have in the networks of this host.
+pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
+/// The endpoints of other hosts that have changed, with their previous values. `None`: it is new.
+pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
+/// The networks with `ingress`, and the IPv4 ingress addresses of this host in each. `None`: it has no host subnet yet.
+pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +30,7 @@ pub struct LocalNetwork {
 impl LocalNetwork {
     /// This host's own addresses in the network.
     pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
-        let gateways = self.endpoints.values().filter(|endpoint| endpoint.names.is_empty());
+        let gateways = self.endpoints.values().filter(|endpoint| endpoint.is_gateway());
         gateways.flat_map(|gateway| gateway.addresses.iter().copied())
     }
 }
@@ -42,10 +51,11 @@ pub struct RemoteNetwork {
 pub struct RemoteEndpoint {
     /// The tunnel address of its host.
     pub vtep: IpAddr,
-    /// Its IP addresses in the network.
-    pub addresses: BTreeSet<IpAddr>,
-    /// The container's id, then its names. Empty for a gateway.
-    pub names: Vec<String>,
-    /// The ports that all hosts publish for it.
-    pub ports: BTreeSet<IngressPort>,
+    /// Its addresses, names and ports.
+    pub endpoint: Endpoint,
+}
+
+/// Whether two subnets have an address in common.
+pub(crate) fn overlap(first: IpNet, second: IpNet) -> bool {
+    first.contains(&second) || second.contains(&first)
 }

@@ -1,7 +1,7 @@
 //! Finds the hosts to which packets of an overlay are too large, or do not arrive at all.
 //!
 //! A router on the way drops or fragments large packets. Small ones still arrive, so without this check it looks like a problem of the
-//! application. And the agent of a host may be heard although its tunnel address is wrong, or a firewall drops VXLAN packets.
+//! application. And heartbeats of a host may arrive although its tunnel address is wrong, or a firewall drops VXLAN packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,9 +12,11 @@ use model::{ENCRYPTED_UNDERLAY, Vxlan};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::cluster::{HostStatus, Problem, network_problem};
-use crate::networks::{LocalNetwork, RemoteNetwork, Vni};
+use crate::cluster::Cluster;
+use crate::kernel::OverlayTables;
+use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 use crate::ping;
+use crate::problem::{Problem, network_problem};
 
 /// How often a path is measured again, because the routes can change.
 const INTERVAL: Duration = Duration::from_secs(600);
@@ -67,31 +69,26 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// Starts a measurement for each path that has none, or only an old one. `hosts` are the other hosts, and `bridge` returns the index
-    /// of a network's bridge.
-    pub(crate) fn update(
-        &mut self,
-        local: &BTreeMap<Vni, LocalNetwork>,
-        remote: &BTreeMap<Vni, RemoteNetwork>,
-        hosts: impl Iterator<Item = HostStatus>,
-        bridge: impl Fn(Vni) -> Option<u32>,
-    ) {
-        let own_gateways: BTreeMap<Vni, BTreeSet<IpAddr>> =
-            local.iter().map(|(vni, one)| (*vni, one.gateways().collect())).collect();
-        let path = |host: &HostStatus, vni: Vni, vtep: IpAddr| {
-            let size = (local.get(&vni)?.definition.mtu + Vxlan::overhead(vtep)).try_into().ok()?;
-            let is_member = remote.get(&vni).is_some_and(|network| network.vteps.contains(&vtep));
-            let own = &own_gateways[&vni];
-            let gateway = host.gateways.get(&vni).copied().filter(|gateway| {
-                is_member && !own.contains(gateway) && own.iter().any(|own| own.is_ipv4() == gateway.is_ipv4())
-            });
-            Some(Path { vni, vtep, size, gateway: gateway.zip(bridge(vni)) })
-        };
+    /// Starts a measurement for each path that has none, or only an old one.
+    pub(crate) fn update(&mut self, local: &LocalNetworks, cluster: &Cluster, kernel: &OverlayTables) {
         self.hosts.clear();
-        for host in hosts.filter(|host| host.alive) {
-            let paths = host.networks.iter().filter_map(|(vni, vtep)| path(&host, *vni, *vtep));
-            self.hosts.extend(paths.map(|path| (path, host.name.clone())));
+        let members = cluster.members();
+        for (&vni, network) in local {
+            let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
+            for host in members.others().filter(|host| members.is_alive(host)) {
+                let Some(record) = host.networks.get(&vni) else { continue };
+                let is_merged = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
+                let gateway = record.gateways.first().copied().filter(|gateway| {
+                    let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
+                    is_merged && has_family && !own_gateways.contains(gateway)
+                });
+
+                let size = (network.definition.mtu + Vxlan::overhead(record.vtep)) as usize;
+                let path = Path { vni, vtep: record.vtep, size, gateway: gateway.zip(kernel.bridge(vni)) };
+                self.hosts.insert(path, host.record.name.clone());
+            }
         }
+
         self.measured.retain(|path, _| self.hosts.contains_key(path));
         for &path in self.hosts.keys() {
             if !self.measured.get(&path).is_some_and(Measured::is_recent) && self.started.insert(path) {
@@ -111,12 +108,12 @@ impl Paths {
     }
 
     /// The hosts to which packets are too large, or do not arrive.
-    pub(crate) fn problems(&self, local: &BTreeMap<Vni, LocalNetwork>) -> Vec<Problem> {
-        let problem = |(path, Measured { fault, is_repeated, .. }): (&Path, &Measured)| {
+    pub(crate) fn problems(&self, local: &LocalNetworks) -> Vec<Problem> {
+        let problems = self.measured.iter().filter_map(|(path, Measured { fault, is_repeated, .. })| {
             let fault = fault.filter(|fault| *is_repeated || matches!(fault, Fault::Mtu(_)))?;
             Some(problem(local.get(&path.vni)?, self.hosts.get(path)?, *path, fault))
-        };
-        self.measured.iter().filter_map(problem).collect()
+        });
+        problems.collect()
     }
 }
 

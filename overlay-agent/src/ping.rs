@@ -8,7 +8,7 @@ use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use nix::{setsockopt_impl, sockopt_impl};
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 /// `ICMP_ECHO` with its checksum. Identifier and sequence number are 0.
 const ECHO4: [u8; 8] = [8, 0, 0xf7, 0xff, 0, 0, 0, 0];
@@ -46,50 +46,52 @@ sockopt_impl!(
 );
 
 /// Sends ICMP echo requests to a host until it answers, and returns the round trip time. `None` if it does not answer within
-/// `limit`.
+/// `timeout`.
 ///
-/// The kernel repeats a lost ARP request only after a second. So with a shorter `limit`, a host that is not in the ARP table
+/// The kernel repeats a lost ARP request only after a second. So with a shorter `timeout`, a host that is not in the ARP table
 /// may seem to be down.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
-pub async fn round_trip(host: IpAddr, limit: Duration) -> io::Result<Option<Duration>> {
+pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
     let socket = open_raw_socket(host)?;
     // Fails if there is no route to the host.
     if socket.connect(SocketAddr::new(host, 0)).await.is_err() {
         return Ok(None);
     }
+
     let request = if host.is_ipv4() { &ECHO4 } else { &ECHO6 };
     let exchange = async {
         loop {
             let start = Instant::now();
-            // Ignore errors: they are those of earlier requests, like "no route to host" from a router.
+            // Ignore errors: they are those of previous requests, like "no route to host" from a router.
             let _ = socket.send(request).await;
-            if timeout(INTERVAL, receive_packet(&socket)).await.is_ok() {
+            if time::timeout(INTERVAL, receive_packet(&socket)).await.is_ok() {
                 return start.elapsed();
             }
         }
     };
-    Ok(timeout(limit, exchange).await.ok())
+    Ok(time::timeout(timeout, exchange).await.ok())
 }
 
-/// Whether a host answers within `limit`, at its own address or through the tunnels: the first one may have changed, or be behind NAT.
+/// Whether a host answers within `timeout`, at its own address or through the tunnels: the first one may have changed, or be behind NAT.
 ///
 /// Without the capability `CAP_NET_RAW`, it does not.
-pub async fn answers(address: IpAddr, tunnel: Option<IpAddr>, limit: Duration) -> bool {
-    let ping = async |address: Option<IpAddr>| match address {
-        Some(address) => matches!(round_trip(address, limit).await, Ok(Some(_))),
-        None => false,
-    };
-    let (outside, tunnel) = tokio::join!(ping(Some(address)), ping(tunnel));
+pub(crate) async fn answers(address: IpAddr, tunnel: Option<IpAddr>, timeout: Duration) -> bool {
+    let (outside, tunnel) = tokio::join!(answers_at(Some(address), timeout), answers_at(tunnel, timeout));
     outside || tunnel
+}
+
+async fn answers_at(address: Option<IpAddr>, timeout: Duration) -> bool {
+    let Some(address) = address else { return false };
+    matches!(round_trip(address, timeout).await, Ok(Some(_)))
 }
 
 /// Whether an address answers in an overlay. `bridge` is the index of its bridge: two overlays may have the same subnet.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`, or if the bridge was deleted.
-pub async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Result<bool> {
+pub(crate) async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Result<bool> {
     let socket = open_raw_socket(address)?;
     setsockopt(&socket, BindToIfindex, &bridge.cast_signed())?;
     Ok(socket.connect(SocketAddr::new(address, 0)).await.is_ok() && answers_size(&socket, address, 0).await)
@@ -105,6 +107,7 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
     if socket.connect(SocketAddr::new(host, 0)).await.is_err() {
         return Ok(None);
     }
+
     let smallest = if host.is_ipv4() { 20 + ECHO4.len() } else { 40 + ECHO6.len() };
     loop {
         if answers_size(&socket, host, size).await {
@@ -113,6 +116,7 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
         if !answers_size(&socket, host, smallest).await {
             return Ok(None);
         }
+
         let (mut largest, mut too_large) = (smallest, size);
         while too_large - largest > 1 {
             let middle = largest.midpoint(too_large);
@@ -142,6 +146,7 @@ async fn answers_size(socket: &UdpSocket, host: IpAddr, size: usize) -> bool {
     // Zeros do not change the checksum.
     let mut request = header.to_vec();
     request.resize(size.saturating_sub(ip_header).max(header.len()), 0);
+
     let answer = async {
         let mut packet = vec![0; size + 60];
         loop {
@@ -153,17 +158,18 @@ async fn answers_size(socket: &UdpSocket, host: IpAddr, size: usize) -> bool {
         }
     };
     tokio::pin!(answer);
+
     for _ in 0..ATTEMPTS {
         // Fails if the packet is larger than the MTU of the interface.
         let _ = socket.send(&request).await;
-        if timeout(INTERVAL, &mut answer).await.is_ok() {
+        if time::timeout(INTERVAL, &mut answer).await.is_ok() {
             return true;
         }
     }
     false
 }
 
-/// Whether a packet is the answer to an echo request of `length` bytes. Answers to earlier requests have another length.
+/// Whether a packet is the answer to an echo request of `length` bytes. Answers to previous requests have another length.
 fn is_answer(packet: &[u8], host: IpAddr, length: usize) -> bool {
     /// `ICMP_ECHOREPLY`.
     const REPLY4: u8 = 0;

@@ -2,21 +2,21 @@
 
 use std::io;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind, signal};
 
 /// The handled signals.
 pub struct Signals {
-    hangup: Signal,
-    terminate: Signal,
+    hangup: unix::Signal,
+    terminate: unix::Signal,
 }
 
-/// What a signal asks for.
+/// A signal, named after what it asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum Signal {
     /// SIGHUP: read the configuration again.
     Reload,
     /// SIGTERM.
-    End,
+    Terminate,
 }
 
 impl Signals {
@@ -29,10 +29,10 @@ impl Signals {
     }
 
     /// Waits for the next signal. Can be cancelled.
-    pub async fn next(&mut self) -> Asked {
+    pub async fn next(&mut self) -> Signal {
         tokio::select! {
-            _ = self.hangup.recv() => Asked::Reload,
-            _ = self.terminate.recv() => Asked::End,
+            _ = self.hangup.recv() => Signal::Reload,
+            _ = self.terminate.recv() => Signal::Terminate,
         }
     }
 }

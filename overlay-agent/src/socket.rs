@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub use agent_protocol::{Check, Request, Response};
+use agent_protocol::{Request, Response};
 use anyhow::{Context, bail};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -14,14 +14,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::cluster::Problem;
+use crate::problem::local_problem;
 
 /// How long a connection may last.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest request, in bytes.
-const MAX_REQUEST: u64 = 64 * 1024;
+pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REQUEST_BYTES: u64 = 64 * 1024;
 /// Pause after a connection could not be accepted. The reason is usually that too many files are open.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request that waits for its response.
 #[derive(Debug)]
@@ -69,6 +68,7 @@ impl Server {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let lock = lock(&path.with_extension("lock"))?;
         let listener = bind(path).with_context(|| format!("create the socket {}", path.display()))?;
+
         let (sender, requests) = mpsc::channel(1);
         let client = Client(sender);
         tokio::spawn(accept_connections(listener, client.clone()));
@@ -83,11 +83,7 @@ impl Server {
 
     /// Waits for the next request. Can be cancelled.
     pub async fn next(&mut self) -> PendingRequest {
-        match self.requests.recv().await {
-            Some(request) => request,
-            // Not possible: `client` keeps the channel open.
-            None => std::future::pending().await,
-        }
+        self.requests.recv().await.expect("`client` keeps the channel open")
     }
 }
 
@@ -116,9 +112,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 async fn accept_connections(listener: UnixListener, client: Client) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                tokio::spawn(timeout(TIMEOUT, serve(stream, client.clone())));
-            }
+            Ok((stream, _)) => drop(tokio::spawn(timeout(CONNECTION_TIMEOUT, serve(stream, client.clone())))),
             Err(error) => {
                 warn!("cannot accept a connection to the socket: {error}");
                 sleep(ACCEPT_PAUSE).await;
@@ -130,22 +124,18 @@ async fn accept_connections(listener: UnixListener, client: Client) {
 /// Reads one request from a connection, and writes its response.
 async fn serve(mut stream: UnixStream, client: Client) -> io::Result<()> {
     let mut line = String::new();
-    BufReader::new((&mut stream).take(MAX_REQUEST)).read_line(&mut line).await?;
+    BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).read_line(&mut line).await?;
+
     let response = match serde_json::from_str(&line) {
         Ok(request) => client.send(request).await,
-        Err(error) => Some(Response::Refused { error: invalid_request(&error) }),
+        Err(error) => {
+            let msg = format!("overlay-agent does not understand the request: {error}");
+            let error = local_problem(msg, "install the same version of overlay-agent, the plugins and cnm");
+            Some(Response::Refused { error })
+        }
     };
     if let Some(response) = response {
         stream.write_all(format!("{}\n", serde_json::to_string(&response)?).as_bytes()).await?;
     }
     Ok(())
-}
-
-fn invalid_request(error: &serde_json::Error) -> Problem {
-    Problem {
-        vni: None,
-        host: None,
-        msg: format!("overlay-agent does not understand the request: {error}"),
-        details: "install the same version of overlay-agent, the plugins and cnm".into(),
-    }
 }

@@ -1,145 +1,276 @@
 //! The files in which the agent saves what must survive a restart.
 //!
-//! | file | content |
-//! |---|---|
-//! | `id` | the host's random id |
-//! | `VNI.json` | this host's parts of a network's subnets. ADD reads it when the agent does not run; `cnm network rm` deletes it. |
-//! | `hosts.json` | the other hosts |
+//! The agent works without them. A file that it cannot write to the state directory is written to a fallback directory
+//! in `/run`, which the systemd unit of every release may write. It stays there only until the state directory has it, so
+//! a file in the fallback directory is always the newer one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use agent_protocol::HostParts;
+use agent_protocol::HostSubnets;
 use anyhow::Context;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use sha2::{Digest, Sha256};
+use tokio::time::Instant;
+use tracing::info;
 
-use crate::cluster::{Cluster, KnownHost, Memory, OwnClaim};
+use crate::cluster::{Cluster, KnownHost, OwnClaim, PersistentState};
+use crate::host::HostId;
 use crate::networks::Vni;
+use crate::problem::{Problem, local_problem};
 
-/// The folder with the files.
-#[derive(Debug)]
-pub struct StateFolder {
+/// How long `cnm overlay` reports that a damaged file was discarded.
+const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
+
+/// The state directory, and what its files must contain.
+#[derive(Debug, Default)]
+pub(crate) struct StateDirectory {
     path: PathBuf,
-    /// What the files of the networks contain.
-    saved: BTreeMap<Vni, SavedClaim>,
-    /// What `hosts.json` contains.
+    fallback: PathBuf,
+    id: HostId,
     hosts: Vec<KnownHost>,
+    claims: BTreeMap<Vni, SavedClaim>,
+    /// The files that are outdated in `path`, and where their content is instead.
+    unsaved: BTreeMap<StateFile, Location>,
+    /// Why the first of `unsaved` could not be saved.
+    write_error: Option<String>,
+    /// Why a file could not be read at the start, and when that was.
+    read_error: Option<(String, Instant)>,
 }
 
-/// The content of `VNI.json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StateFile {
+    /// The host's id.
+    Id,
+    /// The other hosts.
+    Hosts,
+    /// A [`SavedClaim`]. ADD reads it when the agent does not run, and `cnm network rm` deletes it.
+    Claim(Vni),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Location {
+    Fallback,
+    Memory,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
 struct SavedClaim {
     own: OwnClaim,
-    /// What the agent answers to ADD. `None` until the host has a part.
-    host_parts: Option<HostParts>,
-    /// Until when the parts belong to this host if the agent does not run (Unix time).
+    /// What the agent answers to ADD. `None` until the host uses a host subnet.
+    #[serde(rename = "hostParts")]
+    host_subnets: Option<HostSubnets>,
+    /// Until when the host subnets belong to this host if the agent does not run (Unix time).
     expires: u64,
 }
 
-impl StateFolder {
-    /// Reads what an earlier process has saved in a folder. If this is the first process, it creates the folder and chooses the host's id.
-    ///
-    /// # Errors
-    /// If a file cannot be read or written.
-    pub fn open(path: &Path) -> anyhow::Result<(Self, Memory)> {
-        fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
-        let mut memory = Memory::new();
-        match read(&path.join("id"))? {
-            Some(id) => memory.id = id,
-            None => write(&path.join("id"), &memory.id)?,
+impl StateFile {
+    fn path_in(self, directory: &Path) -> PathBuf {
+        match self {
+            Self::Id => directory.join("id"),
+            Self::Hosts => directory.join("hosts.json"),
+            Self::Claim(vni) => directory.join(format!("{vni}.json")),
         }
-        let hosts: Vec<KnownHost> = read(&path.join("hosts.json"))?.unwrap_or_default();
-        memory.hosts = hosts.iter().map(|host| (host.key(), host.clone())).collect();
-        let mut saved = BTreeMap::new();
-        for entry in fs::read_dir(path).with_context(|| format!("read {}", path.display()))? {
-            let file = entry?.path();
-            let vni = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")?.parse::<Vni>().ok());
-            if let Some(vni) = vni
-                && let Some(claim) = read::<SavedClaim>(&file)?
-            {
-                memory.claims.insert(vni, claim.own.clone());
-                saved.insert(vni, claim);
-            }
-        }
-        memory.remove_expired();
-        Ok((Self { path: path.to_owned(), saved, hosts }, memory))
-    }
-
-    /// The networks whose files were deleted, because `cnm network rm` has removed them.
-    pub fn removed_networks(&mut self) -> Vec<Vni> {
-        let removed: Vec<Vni> = self.saved.keys().copied().filter(|vni| !self.file(*vni).exists()).collect();
-        removed.iter().for_each(|vni| drop(self.saved.remove(vni)));
-        removed
-    }
-
-    /// Saves this host's parts of subnets, if they have changed.
-    ///
-    /// # Errors
-    /// If a file cannot be written.
-    pub fn save_claims(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
-        let claims = &cluster.memory().claims;
-        for vni in self.saved.keys().copied().filter(|vni| !claims.contains_key(vni)).collect::<Vec<_>>() {
-            match fs::remove_file(self.file(vni)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(error).with_context(|| format!("delete {}", self.file(vni).display()));
-                }
-                _ => drop(self.saved.remove(&vni)),
-            }
-        }
-        for (vni, own) in claims {
-            if self.saved.get(vni).is_none_or(|saved| saved.own != *own) {
-                let claim =
-                    SavedClaim { own: own.clone(), host_parts: cluster.host_parts(*vni), expires: own.expires() };
-                write(&self.file(*vni), &claim)?;
-                self.saved.insert(*vni, claim);
-            }
-        }
-        Ok(())
-    }
-
-    /// Saves what the agent answers to ADD, if it has changed.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
-    pub fn save_parts(&mut self, vni: Vni, host_parts: Option<&HostParts>) -> anyhow::Result<()> {
-        let file = self.file(vni);
-        if let Some(saved) = self.saved.get_mut(&vni).filter(|saved| saved.host_parts.as_ref() != host_parts) {
-            saved.host_parts = host_parts.cloned();
-            write(&file, saved)?;
-        }
-        Ok(())
-    }
-
-    /// Saves the other hosts, if they have changed. The time at which a host was last heard is only exact if it is silent.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
-    pub fn save_hosts(&mut self, memory: &Memory) -> anyhow::Result<()> {
-        let hosts: Vec<KnownHost> = memory.hosts.values().map(KnownHost::with_rounded_time).collect();
-        if hosts != self.hosts {
-            write(&self.path.join("hosts.json"), &hosts)?;
-            self.hosts = hosts;
-        }
-        Ok(())
-    }
-
-    fn file(&self, vni: Vni) -> PathBuf {
-        self.path.join(format!("{vni}.json"))
     }
 }
 
-/// Reads a file. Returns `None` if it does not exist, or is damaged.
-fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> anyhow::Result<Option<T>> {
-    let text = match fs::read_to_string(path) {
+impl StateDirectory {
+    /// Reads what the previous process has saved. If that has left no id, it chooses one for the host with this name and
+    /// address.
+    pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
+        let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
+        let saved_id = state.load(StateFile::Id);
+        state.hosts = state.load(StateFile::Hosts).unwrap_or_default();
+        for vni in [path, fallback].into_iter().flat_map(list_claims).collect::<BTreeSet<Vni>>() {
+            let claim = state.load(StateFile::Claim(vni));
+            state.claims.extend(claim.map(|claim| (vni, claim)));
+        }
+
+        // This also shows at once whether the directory is writable.
+        state.id = saved_id.unwrap_or_else(rand::random);
+        if state.write_to(path, StateFile::Id).is_err() {
+            state.id = saved_id.unwrap_or_else(|| derive_id(name, address));
+            state.save(StateFile::Id);
+        }
+        state.retry();
+        state
+    }
+
+    /// What the cluster starts with.
+    pub(crate) fn persistent_state(&self) -> PersistentState {
+        let claims = self.claims.iter().map(|(vni, saved)| (*vni, saved.own.clone())).collect();
+        PersistentState { id: self.id, claims, hosts: self.hosts.clone() }
+    }
+
+    /// The networks whose files `cnm network rm` has deleted.
+    pub(crate) fn removed_networks(&mut self) -> Vec<Vni> {
+        let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
+        removed.iter().for_each(|vni| self.delete_claim(*vni));
+        removed
+    }
+
+    /// Saves this host's claims, if they have changed.
+    pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
+        let ended: Vec<Vni> = self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
+        ended.into_iter().for_each(|vni| self.delete_claim(vni));
+
+        for (&vni, own) in cluster.claims() {
+            if self.claims.get(&vni).is_none_or(|saved| saved.own != *own) {
+                let host_subnets = cluster.host_subnets(vni);
+                self.claims.insert(vni, SavedClaim { own: own.clone(), host_subnets, expires: own.expires() });
+                self.save(StateFile::Claim(vni));
+            }
+        }
+    }
+
+    /// Saves what the agent answers to ADD, if it has changed.
+    pub(crate) fn save_host_subnets(&mut self, vni: Vni, host_subnets: Option<&HostSubnets>) {
+        if let Some(saved) = self.claims.get_mut(&vni).filter(|saved| saved.host_subnets.as_ref() != host_subnets) {
+            saved.host_subnets = host_subnets.cloned();
+            self.save(StateFile::Claim(vni));
+        }
+    }
+
+    /// Saves the other hosts, if they have changed.
+    pub(crate) fn save_hosts(&mut self, cluster: &Cluster) {
+        let hosts = cluster.members().hosts_to_save();
+        if hosts != self.hosts {
+            self.hosts = hosts;
+            self.save(StateFile::Hosts);
+        }
+    }
+
+    /// Saves what the state directory lacks, if it has become writable or was deleted.
+    pub(crate) fn retry(&mut self) {
+        if self.is_lost(StateFile::Id) {
+            let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
+            claims.into_iter().chain([StateFile::Hosts, StateFile::Id]).for_each(|file| self.save(file));
+        }
+
+        for (file, location) in self.unsaved.clone() {
+            // Do not bring back what `cnm network rm` has deleted. The next update releases it.
+            if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
+                continue;
+            }
+            if location == Location::Memory || self.write_error.is_none() {
+                self.save(file);
+            } else if self.write_to(&self.path, file).is_ok() {
+                self.mark_saved(file);
+            }
+        }
+    }
+
+    /// What an administrator should correct.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let (path, fallback) = (self.path.display(), self.fallback.display());
+        if let Some(error) = &self.write_error {
+            let advice = format!(
+                "make {path} a writable directory with free space. If `systemctl cat overlay-agent` shows no \
+                 StateDirectory, install the current unit, then run: systemctl daemon-reload; systemctl restart \
+                 overlay-agent. Until then, the agent uses {fallback}, so a reboot may change this host's subnets"
+            );
+            return Some(local_problem(format!("overlay-agent cannot save its state: {error}"), advice));
+        }
+
+        let (error, _) = self.read_error.as_ref().filter(|(_, time)| time.elapsed() < DAMAGE_NOTICE)?;
+        let advice = format!("check the file system of {path}. This notice disappears after ten minutes");
+        Some(local_problem(format!("overlay-agent has discarded a damaged file of its state: {error}"), advice))
+    }
+
+    /// Reads the newest valid version of a file. Marks it as unsaved if the state directory has another one.
+    fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
+        if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
+            self.unsaved.insert(file, Location::Fallback);
+            return Some(content);
+        }
+        read(&file.path_in(&self.path)).unwrap_or_else(|error| {
+            self.read_error.get_or_insert((format!("{error:#}"), Instant::now()));
+            self.unsaved.insert(file, Location::Memory);
+            None
+        })
+    }
+
+    /// Whether the file of a claim was deleted, and not the whole directory.
+    fn is_removed(&self, vni: Vni) -> bool {
+        self.is_lost(StateFile::Claim(vni)) && !self.is_lost(StateFile::Id)
+    }
+
+    /// Whether a file is missing where it was last saved.
+    fn is_lost(&self, file: StateFile) -> bool {
+        let directory = match self.unsaved.get(&file) {
+            None => &self.path,
+            Some(Location::Fallback) => &self.fallback,
+            Some(Location::Memory) => return false,
+        };
+        !file.path_in(directory).exists()
+    }
+
+    fn delete_claim(&mut self, vni: Vni) {
+        self.claims.remove(&vni);
+        self.save(StateFile::Claim(vni));
+    }
+
+    /// Writes a file to the state directory, or else to the fallback directory.
+    fn save(&mut self, file: StateFile) {
+        let Err(error) = self.write_to(&self.path, file) else { return self.mark_saved(file) };
+        self.write_error.get_or_insert(format!("{error:#}"));
+        let location = if self.write_to(&self.fallback, file).is_ok() { Location::Fallback } else { Location::Memory };
+        self.unsaved.insert(file, location);
+    }
+
+    fn mark_saved(&mut self, file: StateFile) {
+        // Ignore errors: usually the file does not exist, or the directory has others.
+        let _ = fs::remove_file(file.path_in(&self.fallback)).and_then(|()| fs::remove_dir(&self.fallback));
+        self.unsaved.remove(&file);
+        if self.unsaved.is_empty() && self.write_error.take().is_some() {
+            info!("the state is saved in {} again", self.path.display());
+            self.read_error = None;
+        }
+    }
+
+    /// Makes a file in a directory equal to the state. That of a claim which has ended is deleted.
+    fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
+        let path = file.path_in(directory);
+        fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
+        match file {
+            StateFile::Id => write(&path, &self.id),
+            StateFile::Hosts => write(&path, &self.hosts),
+            StateFile::Claim(vni) => match self.claims.get(&vni) {
+                Some(claim) => write(&path, claim),
+                None if path.exists() => fs::remove_file(&path).with_context(|| format!("delete {}", path.display())),
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+/// An id that is the same after a reboot without being saved. Copies of a virtual machine may have the same machine id and
+/// name, and hosts behind NAT the same address, so it is made from all three.
+fn derive_id(name: &str, address: IpAddr) -> HostId {
+    let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    let hash: [u8; 32] = Sha256::digest(format!("cnm host id, {}, {name}, {address}", machine.trim())).into();
+    let [a, b, c, d, e, f, g, h, ..] = hash;
+    HostId::from_be_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// The networks that have a file in a directory.
+fn list_claims(directory: &Path) -> impl Iterator<Item = Vni> {
+    let entries = fs::read_dir(directory).into_iter().flatten().map_while(Result::ok);
+    entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok())
+}
+
+/// Reads a file. `None` if it does not exist.
+fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
+    let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.with_context(|| format!("read {}", path.display()))?,
+        bytes => bytes.with_context(|| format!("read {}", path.display()))?,
     };
-    let value = serde_json::from_str(&text);
-    Ok(value.inspect_err(|error| warn!("{} is ignored, because it is not valid: {error}", path.display())).ok())
+    serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is not valid", path.display()))
 }
 
 /// Replaces a file, so that it is never incomplete, also after a power failure.

@@ -1,105 +1,113 @@
 //! Collects the state of the cluster for `cnm overlay` and the metrics.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 
-pub use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use model::{FIREWALL_LAYOUT, Mac};
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, Problem};
-use crate::networks::{self, LocalNetwork, Vni};
-use crate::ping;
-use crate::transport::Statistics;
-use crate::wireguard::is_tunnel_address;
+use crate::clock::unix_time;
+use crate::cluster::{Member, Members};
+use crate::host::is_tunnel_address;
+use crate::networks::{self, LocalNetworks};
+use crate::problem::Problem;
+use crate::{ping, upgrade};
 
 /// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn listed(host: &str, mac: Mac, endpoint: &networks::Endpoint) -> Endpoint {
+/// The status of an agent that knows no hosts and no networks.
+pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
+    let version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    Status { version, firewall_layout: FIREWALL_LAYOUT, problems, ..Status::default() }
+}
+
+/// Collects everything except the round trip times. `own_name` is the name of this host, `local` are its networks.
+pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, problems: Vec<Problem>) -> Status {
+    let mut hosts = list_hosts(members, local);
+    distinguish_names(&mut hosts, own_name);
+
+    let mut networks = Vec::new();
+    for (&vni, network) in local {
+        let mut endpoints: Vec<Endpoint> =
+            network.endpoints.iter().map(|endpoint| listed(own_name, endpoint)).collect();
+        // The members are the first of the hosts.
+        for (member, host) in members.others().zip(&hosts) {
+            endpoints.extend(member.endpoints_in(vni).map(|endpoint| listed(&host.name, endpoint)));
+        }
+        networks.push(Network { vni, definition: network.definition.clone(), endpoints });
+    }
+
+    let statistics = members.statistics();
+    Status {
+        hosts,
+        networks,
+        sent_bytes: statistics.sent,
+        received_bytes: statistics.received,
+        refused_datagrams: statistics.rejected.iter().map(|(reason, count)| (format!("{reason:?}"), *count)).collect(),
+        ..without_cluster(problems)
+    }
+}
+
+fn listed(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint {
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
-/// Collects everything except the round trip times. `name` is the name of this host, `local` are its networks.
-#[must_use]
-pub fn collect(cluster: &Cluster, name: &str, local: &BTreeMap<Vni, LocalNetwork>, problems: Vec<Problem>) -> Status {
-    let hosts = cluster.hosts().map(|host| Host {
-        name: host.name,
-        address: host.address,
-        alive: host.alive,
+/// The other members, then the hosts that are down.
+fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
+    let up = members.others().map(|member| Host {
+        name: member.record.name.clone(),
+        address: member.address,
+        alive: members.is_alive(member),
         down: false,
-        version: host.version,
-        silence_seconds: host.silence.as_secs_f64(),
+        version: Some(upgrade::agent_version(member.record.version.as_deref())),
+        silence_seconds: members.heartbeat_age(member).as_secs_f64(),
         round_trip_seconds: None,
-        encryption: encryption(&host.networks, local),
-        tunnel_addresses: host.networks,
+        encryption: encryption(member, local),
+        tunnel_addresses: member.vteps(),
     });
-    let down = cluster.hosts_down().map(|(host, silence)| Host {
+    let down = members.hosts_down().map(|host| Host {
         name: host.name.clone(),
         address: host.address,
         alive: false,
         down: true,
-        version: host.version.clone(),
-        silence_seconds: silence.as_secs_f64(),
+        version: Some(upgrade::agent_version(host.version.as_deref())),
+        silence_seconds: unix_time().saturating_sub(host.last_heartbeat) as f64,
         round_trip_seconds: None,
         encryption: None,
-        tunnel_addresses: host.tunnels.clone(),
+        tunnel_addresses: host.vteps.clone(),
     });
-    let mut hosts: Vec<Host> = hosts.chain(down).collect();
-    distinguish_names(&mut hosts, name);
-    let name_of =
-        |address| hosts.iter().find(|host| host.address == address).map_or(String::new(), |host| host.name.clone());
-    let networks = local.iter().map(|(vni, network)| {
-        let own = network.endpoints.iter().map(|(mac, endpoint)| listed(name, *mac, endpoint));
-        let others = cluster.endpoints().filter(|(_, of, ..)| of == vni);
-        let others = others.map(|(host, _, mac, endpoint)| listed(&name_of(host), mac, endpoint));
-        Network { vni: *vni, definition: network.definition.clone(), endpoints: own.chain(others).collect() }
-    });
-    let networks = networks.collect();
-    let Statistics { sent, received, rejected, .. } = cluster.statistics();
-    Status {
-        firewall_layout: FIREWALL_LAYOUT,
-        hosts,
-        networks,
-        problems,
-        sent_bytes: sent,
-        received_bytes: received,
-        refused_datagrams: rejected.iter().map(|(reason, count)| (format!("{reason:?}"), *count)).collect(),
-    }
+    up.chain(down).collect()
 }
 
-/// Whether the packets to another host are encrypted. `networks` are its networks, with its address in each.
-fn encryption(networks: &BTreeMap<Vni, IpAddr>, local: &BTreeMap<Vni, LocalNetwork>) -> Option<Encryption> {
-    let common = networks.iter().filter(|(vni, _)| local.contains_key(vni)).map(|(_, address)| *address);
-    let (encrypted, others): (Vec<IpAddr>, Vec<IpAddr>) = common.partition(|address| is_tunnel_address(*address));
-    match (encrypted.is_empty(), others.is_empty()) {
-        (true, true) => None,
-        (false, true) => Some(Encryption::All),
-        (false, false) => Some(Encryption::Some),
-        (true, false) => Some(Encryption::Nothing),
-    }
+/// Whether the packets to another host are encrypted.
+fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
+    let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
+    let each =
+        common.map(|(_, network)| if is_tunnel_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
+    each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
 }
 
-/// Adds the address to the names that several hosts have. `own` is the name of this host.
-fn distinguish_names(hosts: &mut [Host], own: &str) {
+/// Adds the address to the names that several hosts have.
+fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     let names: Vec<String> = hosts.iter().map(|host| host.name.clone()).collect();
     for host in hosts {
-        if names.iter().filter(|name| **name == host.name).count() > 1 || host.name == own {
+        if names.iter().filter(|name| **name == host.name).count() > 1 || host.name == own_name {
             host.name = format!("{} ({})", host.name, host.address.ip());
         }
     }
 }
 
 /// Measures the round trip times of all hosts at once.
-pub async fn measure_round_trips(hosts: &mut [Host]) {
+pub(crate) async fn measure_round_trips(hosts: &mut [Host]) {
     let mut pings = JoinSet::new();
     for (index, host) in hosts.iter().enumerate() {
         let address = host.address.ip();
         pings.spawn(async move { (index, ping::round_trip(address, PING_TIMEOUT).await) });
     }
-    while let Some(done) = pings.join_next().await {
-        if let Ok((index, Ok(time))) = done {
+
+    while let Some(ended) = pings.join_next().await {
+        if let Ok((index, Ok(time))) = ended {
             hosts[index].round_trip_seconds = time.map(|time| time.as_secs_f64());
         }
     }

@@ -1,7 +1,8 @@
 //! What `overlay-agent` answers to the plugin `vxlan-overlay` and to `cnm overlay` on its socket: a request is one line of JSON, and so
 //! is its response.
 //!
-//! The plugin writes and reads the JSON itself, because it needs little of it and starts faster without serde.
+//! The plugin writes and reads the JSON itself, because it needs little of it and starts faster without serde. A test
+//! of the plugin ties it to these types.
 
 #![forbid(unsafe_code)]
 
@@ -29,7 +30,7 @@ pub struct Definition {
     pub mtu: u32,
     /// The subnets. Empty if the network has no addresses on this host yet.
     pub subnets: BTreeSet<IpNet>,
-    /// Whether WireGuard encrypts the packets between the hosts. Agents of earlier versions cannot do that.
+    /// Whether WireGuard encrypts the packets between the hosts. 1d1cf5d cannot do that.
     #[serde(default)]
     pub encrypted: bool,
 }
@@ -47,6 +48,12 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Whether it is the gateway of a host, and no container.
+    #[must_use]
+    pub const fn is_gateway(&self) -> bool {
+        self.names.is_empty()
+    }
+
     /// How messages call the endpoint: by the container's name, by the beginning of its id, or `the gateway`.
     #[must_use]
     pub fn short_name(&self) -> &str {
@@ -93,7 +100,7 @@ pub enum Request {
         /// The network's name.
         name: String,
     },
-    /// Tells the other hosts about a network that was created on this one, so that they can create the same.
+    /// Advertises a network that was created on this host, so that the others can create the same.
     Define(SharedNetwork),
     /// Everything that `cnm overlay` shows.
     Status {},
@@ -114,7 +121,7 @@ pub struct SharedNetwork {
     pub mtu: Option<u32>,
     /// The subnets.
     pub subnets: BTreeSet<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the parts.
+    /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the packets between the hosts.
     #[serde(default)]
@@ -122,6 +129,15 @@ pub struct SharedNetwork {
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
+}
+
+impl SharedNetwork {
+    /// A network with a definition, and no further options.
+    #[must_use]
+    pub fn new(vni: Vni, definition: &Definition) -> Self {
+        let Definition { name, port, subnets, encrypted, .. } = definition.clone();
+        Self { name, vni, port, mtu: None, subnets, host_prefixes: BTreeMap::new(), encrypted, ingress: false }
+    }
 }
 
 /// A network, as the plugin's configuration on this host defines it.
@@ -135,16 +151,17 @@ pub struct Check {
     pub definition: Definition,
     /// Tunnel address of this host.
     pub local: IpAddr,
-    /// The parts of the subnets from which this host assigns addresses. Those in `host_prefixes` are only a wish.
-    pub parts: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the parts. Empty in requests of earlier versions,
-    /// which assign addresses from `parts` in any case.
+    /// The subnets from which this host assigns addresses. Those in `host_prefixes` are only a wish.
+    #[serde(rename = "parts")]
+    pub host_subnets: Vec<IpNet>,
+    /// The subnets that are divided between the hosts, with the prefix length of the host subnets. Empty in requests of 1d1cf5d,
+    /// which assigns addresses from `host_subnets` in any case.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// The addresses that the container requests.
     #[serde(default)]
     pub requested: BTreeSet<IpAddr>,
-    /// Whether a container will be connected, so that this host needs its parts.
+    /// Whether a container will be connected, so that this host needs its host subnets.
     #[serde(default)]
     pub claim: bool,
     /// Whether ports of containers are published on every host.
@@ -152,17 +169,29 @@ pub struct Check {
     pub ingress: bool,
 }
 
-/// This host's parts of a network's subnets.
+impl Check {
+    /// The host subnets that the configuration fixes, so that the agent cannot choose others.
+    #[must_use]
+    pub fn fixed_subnets(&self) -> Vec<IpNet> {
+        let host_subnets = self.host_subnets.iter().copied();
+        host_subnets
+            .filter(|host_subnet| !self.host_prefixes.keys().any(|subnet| subnet.contains(host_subnet)))
+            .collect()
+    }
+}
+
+/// The host subnets of this host in a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostParts {
+pub struct HostSubnets {
     /// The subnets from which this host assigns addresses.
-    pub parts: BTreeSet<IpNet>,
+    #[serde(rename = "parts")]
+    pub subnets: BTreeSet<IpNet>,
     /// The address of this host in each subnet.
     pub gateways: BTreeSet<IpAddr>,
     /// The MAC address of the gateways.
     #[serde(default, rename = "gatewayMac")]
     pub gateway_mac: Option<String>,
-    /// The addresses in the parts that containers on other hosts have.
+    /// The addresses in the host subnets that containers on other hosts have.
     pub used: BTreeSet<IpAddr>,
 }
 
@@ -175,9 +204,9 @@ pub enum Response {
     Accepted {
         /// The layout of the firewall tables to which the agent writes the hosts.
         firewall_layout: u32,
-        /// This host's parts of the subnets, if the request asks for them.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        host_parts: Option<HostParts>,
+        /// This host's subnets, if the request asks for them.
+        #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
+        host_subnets: Option<HostSubnets>,
     },
     /// What is wrong, and how to correct it.
     Refused {

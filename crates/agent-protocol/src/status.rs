@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Problem, Vni};
 
-/// The cluster, as this host sees it. Agents of other versions may tell less.
+/// The cluster, as this host sees it. Agents of other versions may report less.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// The layout of the firewall tables to which the agent writes the hosts. The first released agent does not tell it.
+    /// The version of the agent on this host. 1d1cf5d and 22bfaad do not report it.
+    pub version: Option<String>,
+    /// The layout of the firewall tables to which the agent writes the hosts. 1d1cf5d does not report it.
     pub firewall_layout: u32,
     /// The other hosts.
     pub hosts: Vec<Host>,
@@ -35,20 +37,20 @@ pub struct Host {
     pub name: String,
     /// Where its agent receives datagrams.
     pub address: SocketAddr,
-    /// Whether its agent was heard lately.
+    /// Whether a heartbeat of its agent has arrived lately.
     pub alive: bool,
     /// Whether the host does not answer at all. Its containers are removed, and it stays listed for a day.
     #[serde(default)]
     pub down: bool,
-    /// The version of its agent. Agents of the first versions do not tell it.
+    /// The version of its agent. `None` if the agent on this host is 1d1cf5d, or if it is 22bfaad and that one is 1d1cf5d.
     #[serde(default)]
     pub version: Option<String>,
-    /// Time since any host has heard its agent.
+    /// Time since any host has received a heartbeat of its agent.
     pub silence_seconds: f64,
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
-    /// Whether the packets of containers to this host are encrypted. `None`: it has no network in common with this one, or the agent has an
-    /// earlier version.
+    /// Whether the packets of containers to this host are encrypted. `None`: it has no network in common with this one, or the agent on this host
+    /// is 1d1cf5d.
     #[serde(default)]
     pub encryption: Option<Encryption>,
     /// Its tunnel address in each network.

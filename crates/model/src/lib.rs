@@ -45,8 +45,8 @@ pub use driver::{
 };
 pub use family::Family;
 pub use firewall::{
-    Backend, ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_FOLDER,
-    OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
+    Backend, ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_FALLBACK,
+    OVERLAY_AGENT_FOLDER, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
 };
 pub use forwarding::{Forwarding, ForwardingBackend, Ingress};
 pub use host::Host;

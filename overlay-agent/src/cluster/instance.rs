@@ -1,4 +1,4 @@
-//! One chitchat instance: key-value pairs that each host writes, and that chitchat copies to all other hosts.
+//! One gossip instance: key-value pairs that each host writes, and that chitchat copies to all other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chitchat::{
-    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ListenerHandle, NodeState,
-    spawn_chitchat,
+    ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ListenerHandle, NodeState, spawn_chitchat,
 };
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 use super::push::encode_changes;
 use crate::transport::Port;
 
-/// How often the instance of the hosts exchanges its state with three other hosts. Also detects silent hosts.
+/// How often the instance of the hosts exchanges its state with three other hosts. That carries the heartbeats.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the instance of a network does so. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,7 +28,7 @@ const END: &str = "end";
 /// The key of a host that has not written its entries yet, because it waits for those of the others.
 const JOINING: &str = "joining";
 
-/// To how many hosts the whole state is sent at once. They tell the others, which takes about a second.
+/// To how many hosts the whole state is sent at once. They relay it to the others, which takes about a second.
 const MAX_EXCHANGES: usize = 100;
 
 /// What [`Instance::write`] has changed.
@@ -41,7 +40,7 @@ pub(super) enum Written {
     Changes(Vec<u8>),
 }
 
-/// One chitchat instance. It ends when it is dropped.
+/// One gossip instance. It ends when it is dropped.
 pub(super) struct Instance {
     chitchat: ChitchatHandle,
     port: Port,
@@ -78,6 +77,7 @@ impl Instance {
         };
         let entries = vec![(JOINING.to_owned(), String::new())];
         let chitchat = spawn_chitchat(config, entries, &port.instance(number)).await?;
+
         let changed_hosts = Arc::<Mutex<BTreeSet<SocketAddr>>>::default();
         let hosts = changed_hosts.clone();
         let notify = move |event: chitchat::KeyChangeEvent<'_>| {
@@ -89,7 +89,7 @@ impl Instance {
         Ok(Self { chitchat, port, number, changed_hosts, started: Instant::now(), _listener: listener })
     }
 
-    /// A random number that tells this process from earlier ones of this host.
+    /// A random number that tells this process from previous ones of this host.
     pub(super) fn generation(&self) -> u64 {
         self.chitchat.chitchat_id().generation_id
     }
@@ -105,14 +105,12 @@ impl Instance {
     }
 
     /// Sends what [`Instance::write`] has changed to other hosts.
-    pub(super) fn push(&self, written: &Written, hosts: &[SocketAddr]) {
+    pub(super) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
-            // The hosts must learn that this process exists. They tell each other.
-            Written::First => hosts.iter().take(MAX_EXCHANGES).for_each(|host| self.gossip(*host)),
-            Written::Changes(message) => {
-                hosts.iter().for_each(|host| self.port.send(*host, self.number, message.clone()));
-            }
+            // The hosts must learn that this process exists. Gossip spreads it.
+            Written::First => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
+            Written::Changes(message) => hosts.for_each(|host| self.port.send(host, self.number, message.clone())),
         }
     }
 
@@ -124,41 +122,44 @@ impl Instance {
 
     /// Whether chitchat exchanges its state with a host.
     pub(super) async fn is_live(&self, address: SocketAddr) -> bool {
-        let is_live = |chitchat: &mut Chitchat| chitchat.live_nodes().any(|id| id.gossip_advertise_addr == address);
-        self.chitchat.with_chitchat(is_live).await
+        self.chitchat
+            .with_chitchat(|chitchat| chitchat.live_nodes().any(|id| id.gossip_advertise_addr == address))
+            .await
     }
 
     /// Makes the other functions wait, as long as the result exists.
     #[cfg(test)]
-    pub(super) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<Chitchat> {
+    pub(super) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<chitchat::Chitchat> {
         self.chitchat.chitchat().lock_owned().await
     }
 
     /// Replaces this host's entries.
     pub(super) async fn write(&self, entries: &BTreeMap<String, String>) -> Written {
-        let write = |chitchat: &mut Chitchat| {
-            let state = chitchat.self_node_state();
-            let before = state.max_version();
-            let is_old = |key: &&str| *key != END && !entries.contains_key(*key);
-            let old: Vec<String> = state.key_values().map(|(key, _)| key).filter(is_old).map(str::to_owned).collect();
-            old.iter().for_each(|key| state.delete(key));
-            entries.iter().for_each(|(key, value)| state.set(key, value));
-            let is_first = !state.contains_key(END);
-            if state.max_version() == before && !is_first {
-                return Written::Nothing;
-            }
-            state.set(END, state.max_version() + 1);
-            match encode_changes(state, before) {
-                Some(message) if !is_first => Written::Changes(message),
-                _ => Written::First,
-            }
-        };
-        self.chitchat.with_chitchat(write).await
+        self.chitchat.with_chitchat(|chitchat| replace_entries(chitchat.self_node_state(), entries)).await
     }
 
     /// Calls a function with the states of all nodes, also of this one.
     pub(super) async fn read<T>(&self, mut read: impl FnMut(&BTreeMap<ChitchatId, NodeState>) -> T) -> T {
         self.chitchat.with_chitchat(|chitchat| read(chitchat.node_states())).await
+    }
+}
+
+fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Written {
+    let version = state.max_version();
+    let stale: Vec<String> =
+        entries(state).map(|(key, _)| key.to_owned()).filter(|key| !new.contains_key(key)).collect();
+    stale.iter().for_each(|key| state.delete(key));
+    new.iter().for_each(|(key, value)| state.set(key, value));
+
+    let is_first = !state.contains_key(END);
+    if state.max_version() == version && !is_first {
+        return Written::Nothing;
+    }
+
+    state.set(END, state.max_version() + 1);
+    match encode_changes(state, version) {
+        Some(message) if !is_first => Written::Changes(message),
+        _ => Written::First,
     }
 }
 

@@ -1,416 +1,369 @@
-//! Replicates the hosts, their networks and their endpoints between all agents.
+//! Replicates the hosts, their networks and their endpoints between all agents, by gossip.
 //!
-//! One chitchat instance contains the hosts and their networks. Each network has an instance of its own for the endpoints, so a
-//! host receives only the endpoints of its own networks.
+//! One gossip instance contains the hosts and their networks. Each network has an instance of its own for the endpoints,
+//! so a host receives only the endpoints of its own networks.
 
+mod admission;
 mod claims;
 mod definition;
 mod ingress;
 mod instance;
-mod memory;
+mod known_hosts;
+mod members;
 mod merge;
 mod problems;
 mod push;
 mod records;
 mod replicas;
+mod schedule;
 mod seeds;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod tunnels;
-mod update;
+mod usage;
+mod view;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-pub use agent_protocol::Problem;
-use ipnet::IpNet;
-pub use memory::{HostId, KnownHost, Memory, OwnClaim};
-use model::Mac;
-use serde::Serialize;
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, Interval, MissedTickBehavior};
-use tracing::{info, warn};
+use agent_protocol::{Check, HostSubnets, SharedNetwork};
+use tokio::time::Instant;
+use tracing::{debug, info};
 
+use crate::clock::unix_time;
 use crate::config::Config;
-use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
-use crate::transport::{Datagrams, Keys, Port, Sockets, Statistics};
-use instance::Instance;
-pub(crate) use problems::network_problem;
-use records::{HostRecord, Member};
-use replicas::Replicas;
-pub use tunnels::OwnAddresses;
+use crate::host::{HostId, OwnAddresses};
+use crate::networks::{EndpointChanges, IngressNetworks, LocalNetwork, LocalNetworks, RemoteNetworks, Vni};
+use crate::problem::{Problem, network_problem};
+use crate::transport::{Datagrams, Sockets};
+use crate::wireguard::{Tunnel, TunnelHost};
+use admission::ADMISSION_TIMEOUT;
+pub use admission::Admission;
+pub use claims::OwnClaim;
+use claims::{Claims, Settled};
+use known_hosts::KnownHosts;
+pub use members::Members;
+pub use records::KnownHost;
+pub(crate) use records::Member;
+use schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
+use subscriptions::{JOIN_TIMEOUT, Subscriptions};
+pub use view::Changes;
+use view::View;
 
-/// How long this host waits for the state of the others before it publishes its own.
-///
-/// It needs their state to number its endpoints ([`records::EndpointRecord::claim`]): which of them are on other hosts, too,
-/// and which numbers they had before the agent was restarted.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a seed has to answer after the start of the agent, before it is reported.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often the hosts are checked for silence.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long this host receives the endpoints of a network in which it has no container yet.
-const VISIT_TIME: Duration = Duration::from_secs(10);
-/// The shortest time between two messages with changes of this host.
-const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the message about a container waits for the plugins that add its names and ports, so that the other hosts have one change.
-const CHAIN_TIME: Duration = Duration::from_millis(20);
-
-/// Another host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct HostStatus {
-    /// Where its agent receives datagrams. Identifies the host.
-    pub address: SocketAddr,
-    /// Its name.
-    pub name: String,
-    /// The version of its agent. `None`: one of the first.
-    pub version: Option<String>,
-    /// Whether any host has heard its agent lately. If not, its containers may still run: keep their entries while the host
-    /// answers pings, then call [`Cluster::forget`].
-    pub alive: bool,
-    /// Time since any host has heard its agent.
-    pub silence: Duration,
-    /// Its address in the tunnels of WireGuard.
-    pub tunnel: Option<IpAddr>,
-    /// Its networks and its tunnel address in each.
-    pub networks: BTreeMap<Vni, IpAddr>,
-    /// One of its own addresses in each network in which it has any.
-    pub gateways: BTreeMap<Vni, IpAddr>,
-}
-
-/// What has changed in the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Changes {
-    /// Anything.
-    All,
-    /// Only these endpoints of other hosts. The values are what they were before; `None` if they are new.
-    Endpoints(BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>),
+/// What an agent remembers when it is restarted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PersistentState {
+    /// This host.
+    pub id: HostId,
+    /// What this host has claimed.
+    pub claims: BTreeMap<Vni, OwnClaim>,
+    /// The other hosts.
+    pub hosts: Vec<KnownHost>,
 }
 
 /// This host's membership in the cluster. [`Cluster::changed`] does all the work, so it must be awaited.
 pub struct Cluster {
-    own: OwnAddresses,
-    port: Port,
-    keys: watch::Sender<Keys>,
-    seeds: watch::Sender<Vec<String>>,
-    seed_addresses: watch::Receiver<seeds::Addresses>,
-    _contact_seeds: JoinSet<()>,
-    hosts: Arc<Instance>,
-    networks: BTreeMap<Vni, MemberNetwork>,
-    /// What this host has published.
-    this: Member,
-    replicas: Replicas,
-    memory: Memory,
-    /// When the hosts in `memory` were last updated. `None`: they must be updated now.
-    remembered: Option<Instant>,
-    /// When the claims that this host does not use yet were written.
-    new_claims: HashMap<(Vni, IpNet), Instant>,
-    /// The endpoints of the other hosts, combined from `replicas`.
-    remote: BTreeMap<Vni, RemoteNetwork>,
-    /// The IP addresses of all endpoints of a network. `None`: one has two endpoints, so each change needs a comparison of all.
-    addresses: BTreeMap<Vni, Option<HashSet<IpAddr>>>,
-    /// What has changed since the last call of [`Cluster::take_changes`].
-    changes: Changes,
-    /// When the states of all hosts were last compared. `None`: they must be compared now.
-    compared: Option<Instant>,
-    /// Contradictions between `this` and `replicas`.
-    problems: BTreeSet<Problem>,
-    alive: BTreeSet<SocketAddr>,
-    /// Whether `remote` and `problems` must be computed again.
-    outdated: bool,
-    /// Whether the last published change has not been written to chitchat yet.
-    unwritten: bool,
-    /// Whether [`Cluster::publish`] was called. If not within [`JOIN_TIMEOUT`], this host has no networks.
-    published: bool,
-    /// The earliest time at which this host writes to chitchat again.
-    next_write: Instant,
-    notify: Arc<Notify>,
-    ticks: Interval,
-}
-
-/// A network in which this host takes part.
-struct MemberNetwork {
-    instance: Instance,
-    local: LocalNetwork,
-    /// Whether this host only asks for the endpoints of the others, because its first container is about to be connected.
-    is_visitor: bool,
-    /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
-    joined: bool,
-    /// When the endpoints of all its hosts were last known.
-    complete: Instant,
-    /// When the containers were accepted that are not in `local` yet, the earliest first.
-    accepted: VecDeque<Instant>,
-}
-
-impl MemberNetwork {
-    /// Whether the first container is being connected.
-    fn is_visited_lately(&self) -> bool {
-        self.is_visitor && self.instance.age() < VISIT_TIME
-    }
+    members: Members,
+    subscriptions: Subscriptions,
+    claims: Claims,
+    view: View,
+    schedule: Schedule,
 }
 
 impl Cluster {
-    /// Opens the UDP port and contacts the seeds. `memory` is that of the earlier process on this host.
+    /// Opens the UDP port and contacts the seeds. `state` is that of the previous process on this host.
     ///
     /// # Errors
     /// When the port is in use.
-    pub async fn start(config: &Config, addresses: impl Into<OwnAddresses>, memory: Memory) -> anyhow::Result<Self> {
-        let addresses = addresses.into();
+    pub async fn start(config: &Config, addresses: OwnAddresses, state: PersistentState) -> anyhow::Result<Self> {
         let sockets = Sockets::open(addresses.outside, addresses.tunnel).await?;
-        info!("{} has the address {}", config.name, addresses.known());
-        Self::start_on(sockets, addresses, config, memory).await
+        info!("{} has the address {}", config.name, addresses.advertised());
+        Self::start_on(sockets, addresses, config, state).await
     }
 
     async fn start_on(
         datagrams: impl Datagrams,
-        addresses: impl Into<OwnAddresses>,
+        addresses: OwnAddresses,
         config: &Config,
-        memory: Memory,
+        state: PersistentState,
     ) -> anyhow::Result<Self> {
-        let own: OwnAddresses = addresses.into();
-        let address = own.known();
-        let keys = watch::Sender::new(config.keys.clone());
-        let port = Port::start(datagrams, address, keys.subscribe())?;
-        let notify = Arc::new(Notify::new());
-        let hosts = Arc::new(Instance::start(&port, 0, address, notify.clone()).await?);
-        let seeds = watch::Sender::new(config.seeds.clone());
-        let (addresses, seed_addresses) = watch::channel(seeds::Addresses::new());
-        let mut contact_seeds = JoinSet::new();
-        contact_seeds.spawn(seeds::contact_seeds(seeds.subscribe(), own.outside, hosts.clone(), addresses));
-        let record = HostRecord {
-            name: config.name.clone(),
-            epoch: 1,
-            id: Some(memory.id),
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            tunnel: None,
-        };
-        Ok(Self {
-            own,
-            port,
-            keys,
-            seeds,
-            seed_addresses,
-            _contact_seeds: contact_seeds,
-            hosts,
-            networks: BTreeMap::new(),
-            this: Member {
-                address,
-                record,
-                networks: BTreeMap::new(),
-                endpoints: BTreeMap::new(),
-                claims: BTreeMap::new(),
-                absent: vec![],
-            },
-            replicas: Replicas::new(),
-            memory,
-            remembered: None,
-            new_claims: HashMap::new(),
-            remote: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-            changes: Changes::All,
-            compared: None,
-            problems: BTreeSet::new(),
-            alive: BTreeSet::new(),
-            outdated: false,
-            unwritten: true,
-            published: false,
-            next_write: Instant::now() + WRITE_INTERVAL,
-            notify,
-            ticks: ticks(CHECK_INTERVAL),
-        })
+        let mut claims = Claims::new(state.claims);
+        claims.renew(|_| false, unix_time());
+        let mut known_hosts = KnownHosts::default();
+        state.hosts.into_iter().for_each(|host| known_hosts.insert(host));
+        known_hosts.expire();
+
+        let schedule = Schedule::new();
+        let members =
+            Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
+        let subscriptions = Subscriptions::new(schedule.wake.clone());
+        Ok(Self { members, subscriptions, claims, view: View::default(), schedule })
     }
 
-    /// Applies the seeds, the keys and the name of a new configuration.
-    pub fn reload(&mut self, config: &Config) {
-        let own = self.own.outside;
-        if config.port != own.port() || config.address.is_some_and(|address| address != own.ip()) {
-            warn!("`address` and `port` are still {own}: run `systemctl restart overlay-agent` to change them");
-        }
-        self.keys.send_replace(config.keys.clone());
-        self.seeds.send_replace(config.seeds.clone());
-        self.unwritten |= !self.networks.is_empty() && self.this.record.name != config.name;
-        self.this.record.name.clone_from(&config.name);
-    }
-
-    /// Tells the other hosts which networks and endpoints this host has.
-    ///
-    /// # Errors
-    /// When the UDP port is closed.
-    pub async fn publish(&mut self, local: &BTreeMap<Vni, LocalNetwork>) -> anyhow::Result<()> {
-        let has_same_networks = self.member_networks().map(|(vni, _)| vni).eq(local.keys());
-        if has_same_networks && !self.unwritten {
-            self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);
-        }
-        let has_left =
-            |(vni, network): &(&Vni, &MemberNetwork)| !local.contains_key(vni) && !network.is_visited_lately();
-        for vni in self.networks.iter().filter(has_left).map(|(vni, _)| *vni).collect::<Vec<_>>() {
-            self.networks.remove(&vni);
-            self.replicas.remove_endpoints(vni);
-        }
-        for (&vni, local) in local {
-            if !self.networks.contains_key(&vni) {
-                self.add_network(vni, local.clone()).await?;
-            }
-            if let Some(network) = self.networks.get_mut(&vni) {
-                let is_new = |(mac, endpoint): &(&Mac, &Endpoint)| {
-                    let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
-                    !(had_addresses || endpoint.addresses.is_empty() || endpoint.names.is_empty())
-                };
-                let connected = local.endpoints.iter().filter(is_new).count();
-                network.accepted.drain(..connected.min(network.accepted.len()));
-                network.local.clone_from(local);
-                network.is_visitor = false;
-            }
-        }
-        self.unwritten = true;
-        self.published = true;
-        self.notify.notify_one();
-        Ok(())
-    }
-
-    /// Begins to receive the endpoints of a network.
-    async fn add_network(&mut self, vni: Vni, local: LocalNetwork) -> anyhow::Result<()> {
-        let instance = Instance::start(&self.port, vni, self.this.address, self.notify.clone()).await?;
-        let network = MemberNetwork {
-            instance,
-            local,
-            is_visitor: true,
-            joined: false,
-            complete: Instant::now(),
-            accepted: VecDeque::new(),
-        };
-        self.networks.insert(vni, network);
-        Ok(())
-    }
-
-    /// Waits until something has changed that [`Cluster::remote`], [`Cluster::hosts`] or [`Cluster::problems`] returns. Can be
-    /// cancelled.
-    pub async fn changed(&mut self) {
+    /// Waits until hosts, endpoints or problems have changed, and returns what has. Can be cancelled.
+    pub async fn changed(&mut self) -> Changes {
         loop {
-            if self.compared.is_some() {
-                tokio::select! {
-                    () = self.notify.notified() => {}
-                    _ = self.ticks.tick() => {}
-                    () = tokio::time::sleep_until(self.next_write), if self.unwritten => {}
-                }
-            }
-            if self.update().await {
-                return;
+            self.schedule.wait().await;
+            self.update().await;
+            if self.view.changes != Changes::Endpoints(EndpointChanges::new()) {
+                return self.take_changes();
             }
         }
-    }
-
-    /// The endpoints of the other hosts, also of silent ones, as the kernel needs them.
-    ///
-    /// If an endpoint of this host has the same address as a newer one on another host, the newer one is listed here, and
-    /// [`Cluster::problems`] names both.
-    #[must_use]
-    pub fn remote(&self) -> &BTreeMap<Vni, RemoteNetwork> {
-        &self.remote
     }
 
     /// What has changed since the last call.
     pub fn take_changes(&mut self) -> Changes {
-        std::mem::replace(&mut self.changes, Changes::Endpoints(BTreeMap::new()))
+        std::mem::replace(&mut self.view.changes, Changes::Endpoints(EndpointChanges::new()))
     }
 
-    /// The other hosts.
-    pub fn hosts(&self) -> impl Iterator<Item = HostStatus> {
-        self.others().map(|host| HostStatus {
-            address: host.address,
-            name: host.record.name.clone(),
-            version: host.record.version.clone(),
-            alive: self.replicas.is_alive(host.address),
-            silence: self.replicas.silence(host.address),
-            tunnel: self.tunnel_of(host),
-            networks: host.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect(),
-            gateways: host.networks.iter().filter_map(|(vni, one)| Some((*vni, *one.gateways.first()?))).collect(),
-        })
-    }
+    /// Reads and writes the gossip state. If it is cancelled, the next call completes it.
+    async fn update(&mut self) {
+        // If this call is cancelled, `checked` stays `None`, and the next call reads all hosts at once.
+        let checked = self.schedule.checked.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
+        // Most changes are endpoints, which need no look at all hosts.
+        let reads_all = self.subscriptions.is_joining()
+            || checked.is_none()
+            || !self.members.gossip.take_changed_hosts().is_empty()
+            || self.view.is_outdated;
+        let checked = checked.filter(|_| !reads_all).unwrap_or_else(Instant::now);
 
-    /// The hosts that are down since the last day, with the time since each was heard.
-    pub fn hosts_down(&self) -> impl Iterator<Item = (&KnownHost, Duration)> {
-        let now = memory::unix_time();
-        let hosts =
-            self.memory.hosts.values().map(move |host| (host, Duration::from_secs(now.saturating_sub(host.heard))));
-        let is_known = |address| self.others().any(|host| host.address == address);
-        // After a start, the others have a moment to answer.
-        let is_starting = self.hosts.age() < ANSWER_TIMEOUT;
-        hosts.filter(move |(host, silence)| {
-            !is_starting && silence.as_secs() < memory::LISTED && !is_known(host.address)
-        })
-    }
-
-    /// The endpoints of the other hosts in the networks of this host, each with the address of its host's agent.
-    pub fn endpoints(&self) -> impl Iterator<Item = (SocketAddr, Vni, Mac, &Endpoint)> {
-        self.others().flat_map(|host| {
-            let networks = host.endpoints.iter();
-            networks.flat_map(|(vni, endpoints)| {
-                endpoints.iter().map(|(mac, record)| (host.address, *vni, *mac, &record.endpoint))
-            })
-        })
-    }
-
-    /// The tunnel addresses of the hosts whose endpoints have all arrived, as far as they are in networks of this host. None until this
-    /// host has published its networks.
-    #[must_use]
-    pub fn complete_hosts(&self) -> BTreeSet<IpAddr> {
-        if !self.published {
-            return BTreeSet::new();
+        if reads_all {
+            if self.members.read().await {
+                self.view.is_outdated = true;
+                self.schedule.remembered = None;
+            }
+            self.schedule.needs_write |= self.members.raise_epoch();
         }
-        let is_complete = |host: &&records::Member| {
-            host.networks.keys().all(|vni| !self.networks.contains_key(vni) || host.endpoints.contains_key(vni))
-        };
-        self.others().filter(is_complete).flat_map(|host| host.networks.values().map(|network| network.vtep)).collect()
+        self.subscriptions.read(reads_all, &mut self.members, &mut self.view).await;
+
+        if self.schedule.remembered.is_none_or(|time| time.elapsed() >= REMEMBER_INTERVAL) {
+            self.schedule.remembered = Some(Instant::now());
+            self.remember_and_expire();
+        }
+        if reads_all {
+            self.settle_claims();
+        }
+
+        if self.schedule.is_write_due() && !self.needs_tunnel_address() {
+            self.schedule.begin_write_interval();
+            let is_ready = self.subscriptions.is_published && self.members.replicas.has_all_states;
+            if is_ready || self.members.gossip.age() >= JOIN_TIMEOUT {
+                self.write().await;
+            }
+        }
+
+        if reads_all && let Some(returned) = self.members.update_alive() {
+            let returned = returned.into_iter().filter_map(|address| self.members.replicas.get(address));
+            returned.for_each(|host| self.subscriptions.gossip_with(host));
+            self.view.changes = Changes::All;
+        }
+        if self.view.is_outdated {
+            self.view.rebuild(&self.members);
+        }
+        self.schedule.checked = Some(checked);
     }
 
-    /// Whether a host has sent a datagram to this one with a key that is still valid. During `stale_time` after the start, it may have
-    /// sent it to the earlier process.
-    #[must_use]
-    pub fn may_have_key(&self, address: SocketAddr, stale_time: Duration) -> bool {
-        let statistics = self.port.statistics();
-        statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.hosts.age() < stale_time)
+    /// Remembers the live hosts, and ends what is too old: previous addresses of hosts, visits, and claims.
+    fn remember_and_expire(&mut self) {
+        let Self { members, subscriptions, claims, view, schedule } = self;
+        schedule.needs_write |= members.remember();
+        view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
+
+        subscriptions.retain(members, |_, network| !network.is_visitor);
+        if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
+            schedule.request_write();
+        }
     }
 
-    /// Removes a host that is down, with its endpoints. If its agent is heard again, all of them return.
+    fn settle_claims(&mut self) {
+        for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
+            if let Settled::Lost { network, subnet, replacement } = settled {
+                let new = replacement.map_or("no host subnet".to_owned(), |subnet| subnet.to_string());
+                info!(
+                    "network {network}: {subnet} belongs to another host, too; new containers get addresses of {new}"
+                );
+            }
+            self.schedule.request_write();
+            self.view.changes = Changes::All;
+        }
+    }
+
+    /// Sends this host's networks, claims and endpoints to the other hosts.
+    async fn write(&mut self) {
+        let this = &mut self.members.this;
+        let networks = self.subscriptions.records(&self.claims);
+        let claims = self.claims.iter().map(|(vni, claim)| (vni, claim.clone())).collect();
+        self.view.is_outdated |= this.networks != networks || this.claims != claims;
+        (this.networks, this.claims) = (networks, claims);
+
+        self.members.write().await;
+        self.claims.mark_announced(Instant::now());
+
+        self.subscriptions.write(&mut self.members, &mut self.view).await;
+        self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
+    }
+
+    /// Advertises the networks and endpoints of this host.
+    ///
+    /// # Errors
+    /// When the UDP port is closed.
+    pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
+        if self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys()) {
+            self.schedule.wait_for_chained_plugins();
+        }
+        self.subscriptions.publish(networks, &mut self.members).await?;
+        self.schedule.request_write();
+        Ok(())
+    }
+
+    /// Checks whether this host can take part in a network, and claims its host subnets. `waited` is the age of the request.
+    pub async fn admit(&mut self, check: &Check, waited: Duration) -> Admission {
+        if let Err(problem) = admission::check_network(check, &self.members, &self.claims) {
+            return Admission::Refused(problem);
+        }
+        if check.claim && !self.visit(check).await && waited < ADMISSION_TIMEOUT {
+            return Admission::Pending;
+        }
+        if let Some(admission) = admission::find_address_conflict(check, &self.members, waited) {
+            return admission;
+        }
+
+        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
+        if check.claim {
+            match self.claims.claim(check, &usage, &self.members.competition()) {
+                Ok(true) => self.schedule.request_write(),
+                Ok(false) => {}
+                Err(exhausted) => return admission::refuse_exhausted(check, &self.members, exhausted),
+            }
+        }
+
+        let admission = admission::decide(check, &self.members, &self.claims, &usage, waited);
+        if check.claim && check.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
+            self.subscriptions.note_admission(check.vni);
+        }
+        admission
+    }
+
+    /// Asks for the endpoints of a network if this host has no container in it yet. Returns whether they have arrived.
+    async fn visit(&mut self, check: &Check) -> bool {
+        let Check { vni, definition, local, .. } = check;
+        if !self.subscriptions.networks.contains_key(vni) {
+            let network = LocalNetwork { definition: definition.clone(), vtep: *local, endpoints: BTreeMap::new() };
+            if let Err(error) = self.subscriptions.visit(*vni, network, &self.members).await {
+                debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
+            }
+            self.schedule.wake.notify_one();
+        }
+        self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
+    }
+
+    /// Advertises a network that was created on this host.
+    pub fn define_network(&mut self, network: SharedNetwork) {
+        self.claims.define(network, unix_time());
+        self.schedule.request_write();
+    }
+
+    /// Releases what this host has claimed in a network, because it was removed.
+    pub fn release(&mut self, vni: Vni) {
+        if self.claims.release(vni) {
+            self.schedule.request_write();
+        }
+    }
+
+    /// Removes a host that is down, with its endpoints. With its next heartbeat, all of them return.
     pub fn forget(&mut self, address: SocketAddr) {
-        self.replicas.forget(address);
-        self.outdated = true;
-        self.notify.notify_one();
+        self.members.replicas.forget(address);
+        self.view.is_outdated = true;
+        self.schedule.wake.notify_one();
     }
 
-    /// The address of this host, without tunnels.
-    #[must_use]
-    pub fn address(&self) -> SocketAddr {
-        self.own.outside
+    /// Applies the seeds, the keys and the name of a new configuration.
+    pub fn reload(&mut self, config: &Config) {
+        self.schedule.needs_write |= self.members.reload(config) && !self.subscriptions.networks.is_empty();
     }
 
-    /// The addresses of the seeds, in the order of the configuration.
-    #[must_use]
-    pub fn seed_addresses(&self) -> Vec<SocketAddr> {
-        let addresses = self.seed_addresses.borrow();
-        self.seeds.borrow().iter().filter_map(|seed| *addresses.get(seed)?).collect()
+    /// Advertises how the other hosts reach this one through WireGuard.
+    pub(crate) fn set_tunnel(&mut self, tunnel: Tunnel) {
+        if self.members.this.record.tunnel.as_ref() != Some(&tunnel) {
+            self.members.this.record.tunnel = Some(tunnel);
+            self.schedule.request_write();
+        }
     }
 
-    /// What the next process on this host must know.
-    #[must_use]
-    pub fn memory(&self) -> &Memory {
-        &self.memory
+    /// The hosts.
+    pub const fn members(&self) -> &Members {
+        &self.members
     }
 
-    /// What has been sent, received and refused until now.
-    #[must_use]
-    pub fn statistics(&self) -> Statistics {
-        self.port.statistics().clone()
+    /// The endpoints of the other hosts, also of unreachable ones, as the kernel needs them.
+    ///
+    /// If an endpoint of this host has the same address as a newer one on another host, the newer one is listed here, and
+    /// [`Cluster::problems`] names both.
+    pub const fn remote(&self) -> &RemoteNetworks {
+        &self.view.remote
     }
-}
 
-/// An interval that does not catch up on missed ticks.
-pub(crate) fn ticks(period: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
+    /// What this host has claimed.
+    pub const fn claims(&self) -> &BTreeMap<Vni, OwnClaim> {
+        &self.claims.networks
+    }
+
+    /// The host subnets that this host uses in a network.
+    pub fn host_subnets(&self, vni: Vni) -> Option<HostSubnets> {
+        self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
+    }
+
+    /// This host's networks with `ingress`.
+    pub(crate) fn ingress_networks(&self) -> IngressNetworks {
+        let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
+        claims.map(|(vni, claim)| (vni, ingress::ingress_subnet(claim))).collect()
+    }
+
+    /// The other hosts with WireGuard, also unreachable ones.
+    pub(crate) fn tunnel_hosts(&self) -> Vec<TunnelHost> {
+        self.members.tunnel_hosts(|vni| self.subscriptions.networks.contains_key(&vni))
+    }
+
+    /// Whether this host is behind NAT, and must start again with its address in the tunnels. Until then, it advertises
+    /// nothing.
+    ///
+    /// Without an encrypted network, it keeps its address: the port of WireGuard may be closed, and hosts in a cloud reach
+    /// each other directly although they reach the public addresses of their seeds through NAT.
+    pub fn needs_tunnel_address(&self) -> bool {
+        let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
+            || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
+        has_encrypted_network && self.members.has_discovered_nat()
+    }
+
+    /// The tunnel addresses of the hosts whose endpoints have all arrived. None until this host has published its networks.
+    pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
+        let hosts = self.members.others().filter(|_| self.subscriptions.is_published);
+        let complete = hosts.filter(|host| self.subscriptions.has_all_endpoints_of(host));
+        complete.flat_map(|host| host.networks.values().map(|network| network.vtep)).collect()
+    }
+
+    /// Whether the containers of all hosts are known, as far as they have answered after the start of this agent.
+    pub(crate) fn knows_all_hosts(&self) -> bool {
+        let has_joined = self.members.replicas.has_all_states && !self.subscriptions.is_joining();
+        let is_merged = self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni));
+        is_merged && (has_joined || !self.members.is_starting())
+    }
+
+    /// What an administrator should correct.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
+        problems.extend(problems::host_problems(&self.members));
+
+        for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
+            let lacks_links = !self.subscriptions.networks.contains_key(&vni);
+            if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {
+                let (name, host) = (&claim.network.name, &self.members.this.record.name);
+                let advice = format!("connect a container to the network, or run: cnm repair {name}");
+                problems.push(network_problem(vni, name, host, "this host does not publish its ports", advice));
+            }
+        }
+        problems
+    }
 }

@@ -18,7 +18,7 @@ const UNCOMPRESSED: u8 = 2;
 const SET: u8 = 0;
 const DELETED: u8 = 1;
 /// The largest delta. The length of a block has two bytes.
-const MAX_DELTA: usize = 60_000;
+const MAX_DELTA_BYTES: usize = 60_000;
 
 /// Encodes what has changed in the state of this host after a version. `None` if that is too much for one message.
 pub(super) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
@@ -26,6 +26,7 @@ pub(super) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
     state.chitchat_id().serialize(&mut delta);
     state.last_gc_version().serialize(&mut delta);
     after.serialize(&mut delta);
+
     let mut changed: Vec<_> = state.key_values_including_deleted().filter(|(_, value)| value.version > after).collect();
     changed.sort_unstable_by_key(|(_, value)| value.version);
     for (key, value) in changed {
@@ -35,7 +36,8 @@ pub(super) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
         value.version.serialize(&mut delta);
         delta.push(if value.is_deleted() { DELETED } else { SET });
     }
-    let length = u16::try_from(delta.len()).ok().filter(|length| usize::from(*length) <= MAX_DELTA)?;
+
+    let length = u16::try_from(delta.len()).ok().filter(|length| usize::from(*length) <= MAX_DELTA_BYTES)?;
     let mut message = ACK.to_vec();
     message.push(UNCOMPRESSED);
     length.serialize(&mut message);

@@ -1,32 +1,45 @@
 //! The records that hosts send each other: JSON values in chitchat.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::SharedNetwork;
 use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
-use super::memory::{HostId, KnownHost};
+use crate::host::HostId;
 use crate::networks::{Definition, Endpoint, Vni};
 use crate::wireguard::Tunnel;
 
+/// How long a host subnet belongs to a host that is unreachable, or has not used the network, in seconds.
+pub(super) const CLAIM_LIFETIME: u64 = 30 * 24 * 3600;
+
+/// The key of a [`HostRecord`].
+pub(super) const HOST: &str = "host";
+/// The key of a [`Claim`], before the VNI.
+const CLAIM: &str = "claim ";
+/// The key of an absent host, before its address and its id.
+const ABSENT: &str = "absent ";
+
 /// A host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HostRecord {
+pub(crate) struct HostRecord {
     /// The host's name.
-    pub(super) name: String,
-    /// The number of the agent's process. Each new process takes a higher number than the earlier ones of its host, so the
+    pub(crate) name: String,
+    /// The number of the agent's process. Each new process takes a higher number than the previous ones of its host, so the
     /// newest is known without a clock.
     pub(super) epoch: u64,
-    /// The host, also after a change of its address. Agents of earlier versions do not send it. They claim no parts of subnets.
+    /// The host, also after a change of its address. 1d1cf5d does not send it, nor the following fields.
     #[serde(default)]
     pub(super) id: Option<HostId>,
-    /// The version of the agent. `None`: an earlier one.
+    /// The version of the agent.
     #[serde(default)]
-    pub(super) version: Option<String>,
-    /// How it is reached through WireGuard. `None`: not at all, or by an agent of an earlier version.
+    pub(crate) version: Option<String>,
+    /// How it is reached through WireGuard. `None`: not at all.
     #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
 }
@@ -36,22 +49,50 @@ pub(super) struct HostRecord {
 pub(super) struct Claim {
     /// How the network is defined, for hosts on which it is created later.
     pub(super) network: SharedNetwork,
-    /// The parts of the subnets from which the host assigns addresses, and since when (Unix time). `None`: the claim is new, and the
-    /// host does not use the part yet.
-    pub(super) parts: BTreeMap<IpNet, Option<u64>>,
+    /// The host subnets, and since when the host uses each (Unix time). `None`: not yet, because the claim is new.
+    #[serde(rename = "parts")]
+    pub(super) subnets: BTreeMap<IpNet, Option<u64>>,
+}
+
+impl Claim {
+    /// The host subnets that are in use, the oldest first.
+    pub(super) fn subnets_in_use(&self) -> Vec<IpNet> {
+        let mut subnets: Vec<IpNet> =
+            self.subnets.iter().filter_map(|(subnet, since)| since.map(|_| *subnet)).collect();
+        subnets.sort_by_key(|subnet| self.subnets[subnet]);
+        subnets
+    }
+}
+
+/// What is remembered about another host, and advertised while it is absent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownHost {
+    pub(super) id: Option<HostId>,
+    pub(crate) name: String,
+    /// Where its agent receives datagrams.
+    pub(crate) address: SocketAddr,
+    #[serde(default)]
+    pub(crate) version: Option<String>,
+    /// When any host has last received its heartbeat (Unix time).
+    #[serde(rename = "heard")]
+    pub(crate) last_heartbeat: u64,
+    /// Its tunnel address in each network.
+    #[serde(rename = "tunnels")]
+    pub(crate) vteps: BTreeMap<Vni, IpAddr>,
+    pub(super) claims: BTreeMap<Vni, Claim>,
 }
 
 /// A network in which a host takes part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NetworkRecord {
+pub(crate) struct NetworkRecord {
     /// The network's definition on the host.
     #[serde(flatten)]
     pub(super) definition: Definition,
     /// The host's tunnel address.
-    pub(super) vtep: IpAddr,
-    /// The host's own addresses in the network. They show which part of the subnet the host uses.
-    pub(super) gateways: BTreeSet<IpAddr>,
-    /// Generation of the host's node in the network's chitchat instance.
+    pub(crate) vtep: IpAddr,
+    /// The host's own addresses in the network. They show which host subnet it uses.
+    pub(crate) gateways: BTreeSet<IpAddr>,
+    /// Generation of the host's node in the network's gossip instance.
     pub(super) generation: u64,
     /// The IPv4 ingress addresses that the host gives to containers of other hosts, if it publishes their ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,7 +104,8 @@ pub(super) struct NetworkRecord {
 pub(super) struct EndpointRecord {
     /// If two hosts have an endpoint with the same MAC or IP address, the one with the higher number is newer. It corresponds
     /// to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
-    pub(super) claim: u64,
+    #[serde(rename = "claim")]
+    pub(super) sequence: u64,
     /// Addresses and names.
     #[serde(flatten)]
     pub(super) endpoint: Endpoint,
@@ -72,7 +114,7 @@ pub(super) struct EndpointRecord {
 /// The endpoints of one host in one network.
 pub(super) type Endpoints = BTreeMap<Mac, EndpointRecord>;
 
-/// Endpoints that have changed, with their earlier records. `None`: it is new.
+/// Endpoints that have changed, with their previous records. `None`: it is new.
 pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointRecord>>;
 
 /// Compares two states of the endpoints of a host in a network.
@@ -84,14 +126,67 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
 
 /// The last complete state of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
+pub(crate) struct Member {
     /// Where its agent receives datagrams.
-    pub(super) address: SocketAddr,
-    pub(super) record: HostRecord,
-    pub(super) networks: BTreeMap<Vni, NetworkRecord>,
+    pub(crate) address: SocketAddr,
+    pub(crate) record: HostRecord,
+    pub(crate) networks: BTreeMap<Vni, NetworkRecord>,
     /// Only of networks in which this host takes part, too.
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Silent hosts, for hosts that have never heard them. Only one host sends them.
+    /// Unreachable hosts, for hosts that have never had a heartbeat of them. Only one host sends them.
     pub(super) absent: Vec<KnownHost>,
+}
+
+impl Member {
+    /// A host without networks.
+    pub(super) fn new(address: SocketAddr, record: HostRecord) -> Self {
+        let (networks, endpoints, claims) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Self { address, record, networks, endpoints, claims, absent: Vec::new() }
+    }
+
+    /// The entries of the host in the gossip instance of the hosts.
+    pub(super) fn encode(&self) -> BTreeMap<String, String> {
+        let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id.unwrap_or_default()), host));
+        let records = encode("", [(HOST, &self.record)]).chain(encode("", &self.networks));
+        records.chain(encode(CLAIM, &self.claims)).chain(encode(ABSENT, absent)).collect()
+    }
+
+    /// Adds what an entry of [`Member::encode`] says. Unknown and invalid entries are ignored.
+    pub(super) fn decode_entry(&mut self, key: &str, value: &str) {
+        if let Ok(vni) = key.parse::<Vni>() {
+            self.networks.extend(decode(value).map(|network| (vni, network)));
+        } else if let Some(Ok(vni)) = key.strip_prefix(CLAIM).map(str::parse::<Vni>) {
+            self.claims.extend(decode(value).map(|claim| (vni, claim)));
+        } else if key.starts_with(ABSENT) {
+            self.absent.extend(decode::<KnownHost>(value));
+        }
+    }
+
+    /// Its tunnel address in each network.
+    pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
+        self.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect()
+    }
+
+    /// Its endpoints in a network.
+    pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &Endpoint)> {
+        self.endpoints.get(&vni).into_iter().flatten().map(|(mac, record)| (mac, &record.endpoint))
+    }
+}
+
+/// Encodes records as gossip entries whose keys begin with `prefix`.
+pub(super) fn encode(
+    prefix: &str,
+    records: impl IntoIterator<Item = (impl Display, impl Serialize)>,
+) -> impl Iterator<Item = (String, String)> {
+    records.into_iter().map(move |(key, record)| {
+        (format!("{prefix}{key}"), serde_json::to_string(&record).expect("the keys of all maps are strings"))
+    })
+}
+
+/// Decodes a record that another host has written.
+pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
+    serde_json::from_str(value)
+        .inspect_err(|error| debug!("a host has written {value:?}, which is not valid: {error}"))
+        .ok()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::instance::Instance;
@@ -16,7 +17,40 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The address of each seed, or `None` if its name is unknown.
-pub(super) type Addresses = BTreeMap<String, Option<SocketAddr>>;
+type Addresses = BTreeMap<String, Option<SocketAddr>>;
+
+/// The seeds, and the task that contacts them.
+pub(super) struct Seeds {
+    names: watch::Sender<Vec<String>>,
+    addresses: watch::Receiver<Addresses>,
+    _task: JoinSet<()>,
+}
+
+impl Seeds {
+    /// Contacts the seeds until the result is dropped. `own_address` is that of this host.
+    pub(super) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
+        let names = watch::Sender::new(names);
+        let (sender, addresses) = watch::channel(Addresses::new());
+        let mut task = JoinSet::new();
+        task.spawn(contact_seeds(names.subscribe(), own_address, hosts, sender));
+        Self { names, addresses, _task: task }
+    }
+
+    pub(super) fn replace(&self, names: Vec<String>) {
+        self.names.send_replace(names);
+    }
+
+    /// The seeds whose names were looked up.
+    pub(super) fn resolved(&self) -> Addresses {
+        self.addresses.borrow().clone()
+    }
+
+    /// The addresses of the seeds, in the order of their names.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        let addresses = self.addresses.borrow();
+        self.names.borrow().iter().filter_map(|name| *addresses.get(name)?).collect()
+    }
+}
 
 /// A seed whose name was resolved.
 struct Seed {
@@ -27,50 +61,53 @@ struct Seed {
     pause: Duration,
 }
 
-/// Contacts all seeds that are not alive, until the cluster is dropped.
+/// Contacts all seeds that are not alive.
 ///
-/// The seeds connect the parts of a cluster again after a network partition, even if the parts have forgotten each other.
-pub(super) async fn contact_seeds(
-    mut seeds: watch::Receiver<Vec<String>>,
-    own: SocketAddr,
+/// The seeds connect a cluster again after a partition, even if its sides have forgotten each other.
+async fn contact_seeds(
+    mut configured: watch::Receiver<Vec<String>>,
+    own_address: SocketAddr,
     hosts: Arc<Instance>,
     addresses: watch::Sender<Addresses>,
 ) {
-    let mut known: BTreeMap<String, Seed> = BTreeMap::new();
+    let mut seeds: BTreeMap<String, Seed> = BTreeMap::new();
     loop {
-        let names = seeds.borrow_and_update().clone();
-        known.retain(|name, _| names.contains(name));
+        let names = configured.borrow_and_update().clone();
+        seeds.retain(|name, _| names.contains(name));
+
         for name in names {
             let seed =
-                known.entry(name.clone()).or_insert(Seed { address: None, expires: Instant::now(), pause: INTERVAL });
+                seeds.entry(name.clone()).or_insert(Seed { address: None, expires: Instant::now(), pause: INTERVAL });
             if let Some(address) = seed.address
-                && (address == own || hosts.is_live(address).await)
+                && (address == own_address || hosts.is_live(address).await)
             {
                 seed.pause = INTERVAL;
                 continue;
             }
+
             if seed.expires <= Instant::now() {
-                seed.address = resolve(&name, own).await.or(seed.address);
+                seed.address = resolve(&name, own_address).await.or(seed.address);
                 seed.expires = Instant::now() + seed.pause;
                 seed.pause = (seed.pause * 2).min(MAX_PAUSE);
             }
-            if let Some(address) = seed.address.filter(|address| *address != own) {
+            if let Some(address) = seed.address.filter(|address| *address != own_address) {
                 hosts.gossip(address);
             }
         }
-        addresses.send_replace(known.iter().map(|(name, seed)| (name.clone(), seed.address)).collect());
+
+        addresses.send_replace(seeds.iter().map(|(name, seed)| (name.clone(), seed.address)).collect());
         // A new list of seeds ends the pause. An error means that the cluster was dropped.
-        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, seeds.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, configured.changed()).await {
             return;
         }
     }
 }
 
-/// Resolves the name of a host to an address of the same family as our own.
-async fn resolve(name: &str, own: SocketAddr) -> Option<SocketAddr> {
-    let mut addresses = tokio::net::lookup_host((name, own.port())).await.ok()?;
-    let address = addresses.find(|address| address.is_ipv4() == own.is_ipv4())?;
+/// Resolves the name of a host to an address of the same family as this host's.
+async fn resolve(name: &str, own_address: SocketAddr) -> Option<SocketAddr> {
+    let mut addresses = tokio::net::lookup_host((name, own_address.port())).await.ok()?;
+    let address = addresses.find(|address| address.is_ipv4() == own_address.is_ipv4())?;
     // On Debian, /etc/hosts maps the host's own name to 127.0.1.1.
-    let is_own_name = address.ip().is_loopback() && !own.ip().is_loopback();
-    Some(if is_own_name { own } else { address })
+    let is_own_name = address.ip().is_loopback() && !own_address.ip().is_loopback();
+    Some(if is_own_name { own_address } else { address })
 }

@@ -5,10 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
 use model::{Family, ingress_address, ingress_subnet};
 
-use crate::networks::Vni;
+use crate::networks::{IngressNetworks, Vni};
 
 /// A container's own address in a network.
 pub(super) type Target = (Vni, IpAddr);
@@ -17,21 +16,22 @@ pub(super) type Target = (Vni, IpAddr);
 /// this host in each network. Targets for which no address is left are missing in the result.
 pub(super) fn assign(
     existing: &BTreeMap<Target, IpAddr>,
-    wanted: &BTreeSet<Target>,
-    subnets: &BTreeMap<Vni, Ipv4Net>,
+    targets: &BTreeSet<Target>,
+    subnets: &IngressNetworks,
 ) -> BTreeMap<Target, IpAddr> {
     // The networks of a host may have the same ingress addresses, so each address has one user in all of them.
     let mut used: BTreeSet<IpAddr> = existing.values().copied().collect();
     let mut next: BTreeMap<(Vni, Family), u32> = BTreeMap::new();
     let mut assigned = BTreeMap::new();
-    for target @ (vni, address) in wanted {
-        let Some(subnet) = subnets.get(vni) else { continue };
+
+    for target @ (vni, address) in targets {
+        let Some(Some(subnet)) = subnets.get(vni) else { continue };
         let family = Family::of(*address);
-        let is_valid = |address: &&IpAddr| ingress_subnet(family, *subnet).contains(*address);
-        if let Some(own) = existing.get(target).filter(is_valid) {
-            assigned.insert(*target, *own);
+        if let Some(kept) = existing.get(target).filter(|address| ingress_subnet(family, *subnet).contains(*address)) {
+            assigned.insert(*target, *kept);
             continue;
         }
+
         let number = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
         while *number < count {
@@ -57,21 +57,21 @@ mod tests {
 
     #[test]
     fn containers_keep_their_addresses_and_share_none() {
-        let subnet: Ipv4Net = "240.112.0.0/30".parse().unwrap();
+        let subnet = Some("240.112.0.0/30".parse().unwrap());
         let subnets = BTreeMap::from([(1, subnet), (2, subnet)]);
-        let wanted = BTreeSet::from([target(1, "10.1.0.2"), target(1, "fd00::2"), target(2, "10.1.0.2")]);
-        let first = assign(&BTreeMap::new(), &wanted, &subnets);
+        let targets = BTreeSet::from([target(1, "10.1.0.2"), target(1, "fd00::2"), target(2, "10.1.0.2")]);
+        let first = assign(&BTreeMap::new(), &targets, &subnets);
         assert_eq!(first[&target(1, "10.1.0.2")].to_string(), "240.112.0.1");
         assert_eq!(first[&target(1, "fd00::2")].to_string(), "fd4f:d378:53ed::f070:1");
         assert_eq!(first[&target(2, "10.1.0.2")].to_string(), "240.112.0.2");
 
-        let wanted = BTreeSet::from([target(1, "10.1.0.1"), target(2, "10.1.0.2"), target(2, "10.1.0.3")]);
-        let second = assign(&first, &wanted, &subnets);
+        let targets = BTreeSet::from([target(1, "10.1.0.1"), target(2, "10.1.0.2"), target(2, "10.1.0.3")]);
+        let second = assign(&first, &targets, &subnets);
         assert_eq!(second[&target(2, "10.1.0.2")], first[&target(2, "10.1.0.2")]);
         assert_eq!(second[&target(1, "10.1.0.1")].to_string(), "240.112.0.3");
         assert_eq!(second.get(&target(2, "10.1.0.3")), None, "no address is left");
 
-        let moved = BTreeMap::from([(1, "240.128.0.0/12".parse().unwrap())]);
+        let moved = BTreeMap::from([(1, Some("240.128.0.0/12".parse().unwrap()))]);
         let third = assign(&first, &BTreeSet::from([target(1, "10.1.0.2")]), &moved);
         assert_eq!(third[&target(1, "10.1.0.2")].to_string(), "240.128.0.1");
     }

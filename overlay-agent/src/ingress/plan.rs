@@ -1,4 +1,4 @@
-//! Which containers get the connections to a port of this host, from what all hosts have told.
+//! Which containers get the connections to a port of this host, from what all hosts advertise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,11 +8,11 @@ use model::{Family, Protocol, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 
 use super::addresses::Target;
-use crate::cluster::network_problem;
-use crate::networks::{LocalNetwork, RemoteNetwork, Vni};
+use crate::networks::{LocalNetwork, RemoteNetwork, Vni, overlap};
+use crate::problem::network_problem;
 
 /// A network of this host whose ports are published on every host.
-pub(super) struct Network<'a> {
+pub(super) struct IngressNetwork<'a> {
     pub(super) vni: Vni,
     /// Name and index of the bridge.
     pub(super) device: String,
@@ -21,24 +21,25 @@ pub(super) struct Network<'a> {
     pub(super) remote: &'a RemoteNetwork,
 }
 
-impl Network<'_> {
+impl IngressNetwork<'_> {
     fn name(&self) -> &str {
         &self.local.definition.name
     }
 
     /// The addresses of the containers on other hosts that have ports.
     pub(super) fn remote_targets(&self) -> impl Iterator<Item = Target> {
-        let ports = self.remote.endpoints.values().flat_map(|endpoint| &endpoint.ports);
+        let ports = self.remote.endpoints.values().flat_map(|remote| &remote.endpoint.ports);
         ports.map(|port| (self.vni, port.target.ip()))
     }
 
     /// The containers of each port. `addresses` are the ingress addresses of those on other hosts.
     fn ports(&self, addresses: &BTreeMap<Target, IpAddr>) -> BTreeMap<(Protocol, u16), BTreeSet<SocketAddr>> {
         let local = self.local.endpoints.values().flat_map(|endpoint| &endpoint.ports).map(|port| (port, port.target));
-        let remote = self.remote.endpoints.values().flat_map(|endpoint| &endpoint.ports).filter_map(|port| {
+        let remote = self.remote.endpoints.values().flat_map(|remote| &remote.endpoint.ports).filter_map(|port| {
             let address = addresses.get(&(self.vni, port.target.ip()))?;
             Some((port, SocketAddr::new(*address, port.target.port())))
         });
+
         let mut ports: BTreeMap<_, BTreeSet<SocketAddr>> = BTreeMap::new();
         for (port, target) in local.chain(remote) {
             // A newer version may know other protocols.
@@ -52,7 +53,7 @@ impl Network<'_> {
     /// The other hosts, with the ingress addresses of each.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         let group = network_group(self.name());
-        let gateways = self.remote.endpoints.iter().filter(|(_, endpoint)| endpoint.names.is_empty());
+        let gateways = self.remote.endpoints.iter().filter(|(_, remote)| remote.endpoint.is_gateway());
         gateways.flat_map(move |(mac, gateway)| {
             let subnet = self.remote.ingress.get(&gateway.vtep);
             subnet.into_iter().flat_map(move |subnet| {
@@ -63,14 +64,10 @@ impl Network<'_> {
 }
 
 /// The hosts of all networks. If two hosts have the same addresses for a moment after a partition, the first one is kept.
-pub(super) fn hosts(networks: &[Network<'_>]) -> Vec<IngressHost> {
+pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     let mut hosts: Vec<IngressHost> = Vec::new();
-    for host in networks.iter().flat_map(Network::hosts) {
-        let overlaps = |one: &IngressHost| {
-            one.group == host.group
-                && (one.addresses.contains(&host.addresses) || host.addresses.contains(&one.addresses))
-        };
-        if !hosts.iter().any(overlaps) {
+    for host in networks.iter().flat_map(IngressNetwork::hosts) {
+        if !hosts.iter().any(|kept| kept.group == host.group && overlap(kept.addresses, host.addresses)) {
             hosts.push(host);
         }
     }
@@ -82,39 +79,45 @@ pub(super) fn hosts(networks: &[Network<'_>]) -> Vec<IngressHost> {
 /// A container of this host that has published a port on this host only keeps it. If two networks have a port, the one with containers on
 /// this host gets the connections, otherwise that with the lower VNI.
 pub(super) fn ports(
-    networks: &[Network<'_>],
+    networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<Target, IpAddr>,
     held: &[HeldPort],
 ) -> (IngressPorts, Vec<Problem>) {
-    let (mut ports, mut problems) = (IngressPorts::new(), Vec::new());
-    let has = |port: (Protocol, u16), ingress: bool| {
-        held.iter().any(|one| (one.protocol, one.port) == port && one.ingress == ingress)
-    };
-    let is_local = |network: &Network<'_>, port: (Protocol, u16)| {
-        held.iter().any(|one| (one.protocol, one.port) == port && one.ingress && one.device == network.device)
-    };
-    let mut all: Vec<_> = networks
+    let mut candidates: Vec<_> = networks
         .iter()
         .flat_map(|network| network.ports(addresses).into_iter().map(move |(port, targets)| (network, port, targets)))
         .collect();
-    all.sort_by_key(|(network, port, _)| (!is_local(network, *port), network.vni));
+    candidates.sort_by_key(|(network, port, _)| {
+        let is_local = holders(held, *port).any(|holder| holder.ingress && holder.device == network.device);
+        (!is_local, network.vni)
+    });
+
+    let (mut ports, mut problems) = (IngressPorts::new(), Vec::new());
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
-    for (network, port, targets) in all {
+    for (network, port, targets) in candidates {
         let (protocol, number) = port;
         let user = match owners.get(&port) {
             Some(owner) => format!("the network {owner}, too"),
-            None if has(port, false) && !has(port, true) => "a container of this host".to_owned(),
+            None if holders(held, port).next().is_some() && holders(held, port).all(|holder| !holder.ingress) => {
+                "a container of this host".to_owned()
+            }
             None => {
                 owners.insert(port, network.name());
                 ports.insert(port, PortTargets { device: network.device.clone(), targets });
                 continue;
             }
         };
+
         let what = format!("port {number}/{protocol} of this host belongs to {user}");
         let advice = "connections to this host do not reach the containers of the network; publish another port";
         problems.push(Problem { host: None, ..network_problem(network.vni, network.name(), "", &what, advice) });
     }
     (ports, problems)
+}
+
+/// The containers of this host that have published a port.
+fn holders(held: &[HeldPort], port: (Protocol, u16)) -> impl Iterator<Item = &HeldPort> {
+    held.iter().filter(move |holder| (holder.protocol, holder.port) == port)
 }
 
 #[cfg(test)]
@@ -145,7 +148,10 @@ mod tests {
 
     fn remote(targets: &[&str]) -> RemoteNetwork {
         let vtep = "192.0.2.2".parse().unwrap();
-        let endpoint = |names: Vec<String>, ports| RemoteEndpoint { vtep, addresses: BTreeSet::new(), names, ports };
+        let endpoint = |names: Vec<String>, ports| RemoteEndpoint {
+            vtep,
+            endpoint: Endpoint { names, ports, ..Endpoint::default() },
+        };
         let containers = targets.iter().enumerate().map(|(number, target)| {
             (Mac([2, 0, 0, 0, 1, number as u8]), endpoint(vec!["id".into()], BTreeSet::from([port(target)])))
         });
@@ -157,8 +163,8 @@ mod tests {
         }
     }
 
-    fn network<'a>(vni: Vni, local: &'a LocalNetwork, remote: &'a RemoteNetwork) -> Network<'a> {
-        Network { vni, device: format!("ov{vni}"), link: vni, local, remote }
+    fn network<'a>(vni: Vni, local: &'a LocalNetwork, remote: &'a RemoteNetwork) -> IngressNetwork<'a> {
+        IngressNetwork { vni, device: format!("ov{vni}"), link: vni, local, remote }
     }
 
     fn held(device: &str, ingress: bool) -> HeldPort {

@@ -1,9 +1,31 @@
-//! Changes of forwarding and neighbour entries (`bridge fdb`, `ip neigh`).
+//! Keys and changes of forwarding and neighbour entries (`bridge fdb`, `ip neigh`).
 
 use std::fmt;
+use std::net::IpAddr;
 
-use linux::neighbour::{self, Entry, Origin};
+use linux::neighbour::{self, BROADCAST, Entry, Origin};
+use model::Mac;
 use netlink::Batch;
+
+/// The key of an entry: the tables of an overlay have at most one entry for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Key {
+    Broadcast(IpAddr),
+    Tunnel(Mac),
+    Port(Mac),
+    Neighbour(IpAddr),
+}
+
+impl From<Entry> for Key {
+    fn from(entry: Entry) -> Self {
+        match entry {
+            Entry::Tunnel { mac: BROADCAST, vtep } => Self::Broadcast(vtep),
+            Entry::Tunnel { mac, .. } => Self::Tunnel(mac),
+            Entry::Port { mac } => Self::Port(mac),
+            Entry::Neighbour { ip, .. } => Self::Neighbour(ip),
+        }
+    }
+}
 
 /// A change of one entry of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,9 +7,31 @@ use ipnet::IpNet;
 use linux::neighbour::{BROADCAST, Entry, ListedEntry};
 use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, Vxlan, network_group};
 
-use super::Tables;
+use crate::host::is_tunnel_address;
 use crate::networks::{Definition, Endpoint, LocalNetwork};
-use crate::wireguard::is_tunnel_address;
+
+/// The kernel's links, addresses and entries at one time.
+#[derive(Debug)]
+pub(super) struct Tables {
+    pub(super) links: Vec<Link>,
+    /// The addresses of links, with the index of the link.
+    pub(super) addresses: Vec<(u32, IpNet)>,
+    pub(super) entries: Vec<ListedEntry>,
+}
+
+/// The indexes of an overlay's VXLAN device and bridge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Devices {
+    pub(super) vxlan: u32,
+    pub(super) bridge: u32,
+}
+
+/// The link to a container of this host, with the addresses of the container.
+#[derive(Debug)]
+pub(super) struct Port<'a> {
+    pub(super) link: &'a Link,
+    pub(super) addresses: Vec<IpNet>,
+}
 
 /// The links of an overlay whose endpoints a control plane distributes.
 #[derive(Debug)]
@@ -19,15 +41,15 @@ pub(super) struct Overlay<'a> {
     /// The VXLAN device.
     pub(super) device: &'a Link,
     pub(super) bridge: &'a Link,
-    /// The links to the containers of this host, with the addresses of the containers.
-    pub(super) ports: HashMap<u32, (&'a Link, Vec<IpNet>)>,
+    /// The containers of this host, by the index of their link.
+    pub(super) ports: HashMap<u32, Port<'a>>,
     /// The forwarding and neighbour entries of the bridge and its ports.
     pub(super) entries: Vec<&'a ListedEntry>,
     /// The addresses of the bridge.
     gateways: Vec<IpNet>,
 }
 
-/// The settings of a VXLAN device of ours, if a control plane distributes the endpoints of its network.
+/// The settings of a VXLAN device of cnm, if a control plane distributes the endpoints of its network.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     Owner::network_of_alias(&device.alias)?;
@@ -47,21 +69,28 @@ impl Tables {
         let (_, vxlan) = control_plane_overlay(device)?;
         let name = Owner::network_of_alias(&device.alias)?;
         let bridge = self.links.iter().find(|link| link.index == device.master)?;
+
         let members = self.links.iter().filter(|link| link.master == bridge.index);
         let links: HashSet<u32> = members.clone().chain([bridge]).map(|link| link.index).collect();
         let entries = self.entries.iter().filter(|entry| links.contains(&entry.link)).collect();
+
         // DEL first moves a link to another group. Such a container is not listed any more.
         let containers = members.filter(|port| port.group == network_group(name));
-        let ports = containers.map(|port| (port.index, (port, OwnerTag::addresses(&port.alias)))).collect();
+        let ports =
+            containers.map(|link| (link.index, Port { link, addresses: OwnerTag::addresses(&link.alias) })).collect();
         let gateways = self.addresses.iter().filter(|(link, _)| *link == bridge.index).map(|(_, net)| *net).collect();
         Some(Overlay { name, vxlan, device, bridge, ports, entries, gateways })
     }
 }
 
 impl Overlay<'_> {
+    pub(super) const fn devices(&self) -> Devices {
+        Devices { vxlan: self.device.index, bridge: self.bridge.index }
+    }
+
     /// Describes the network for the other hosts.
     pub(super) fn local_network(&self) -> LocalNetwork {
-        let nets = self.gateways.iter().chain(self.ports.values().flat_map(|(_, addresses)| addresses));
+        let nets = self.gateways.iter().chain(self.ports.values().flat_map(|port| &port.addresses));
         LocalNetwork {
             definition: Definition {
                 name: self.name.to_owned(),
@@ -85,10 +114,10 @@ impl Overlay<'_> {
     }
 
     /// The ports with static entries, by MAC address: the containers of this host.
-    pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &Link)> {
+    pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &Port<'_>)> {
         self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && !listed.is_own_address() => {
-                Some((mac, self.ports.get(&listed.link)?.0))
+                Some((mac, self.ports.get(&listed.link)?))
             }
             _ => None,
         })
@@ -98,7 +127,7 @@ impl Overlay<'_> {
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()
-            .map(|(mac, port)| (mac, Endpoint { names: names_of(&port.alias), ..Endpoint::default() }))
+            .map(|(mac, port)| (mac, Endpoint { names: names_of(&port.link.alias), ..Endpoint::default() }))
             .collect();
         for listed in &self.entries {
             if let Entry::Neighbour { ip, mac } = listed.entry
@@ -109,6 +138,7 @@ impl Overlay<'_> {
                 endpoint.addresses.insert(ip);
             }
         }
+
         if let (Some(mac), false) = (self.bridge.mac, self.gateways.is_empty()) {
             endpoints.entry(mac).or_default().addresses.extend(self.gateways.iter().map(IpNet::addr));
         }
@@ -118,6 +148,7 @@ impl Overlay<'_> {
 
 /// The container id, and the container's name if the runtime has passed one, from an alias made by [`Owner::alias`].
 fn names_of(alias: &str) -> Vec<String> {
-    let value = |key| alias.split(", ").find_map(|part: &str| part.strip_prefix(key));
-    ["id: ", "name: "].into_iter().filter_map(value).map(str::to_owned).collect()
+    let values =
+        ["id: ", "name: "].into_iter().filter_map(|key| alias.split(", ").find_map(|field| field.strip_prefix(key)));
+    values.map(str::to_owned).collect()
 }

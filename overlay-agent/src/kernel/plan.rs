@@ -7,74 +7,56 @@ use ipnet::IpNet;
 use linux::neighbour::{BROADCAST, Entry, ListedEntry};
 use model::Mac;
 
-use super::entry::Change;
-use super::overlay::Overlay;
+use super::entry::{Change, Key};
+use super::overlay::{Devices, Overlay};
 use crate::networks::{RemoteEndpoint, RemoteNetwork};
 
-/// The key of an entry: the tables of an overlay have at most one entry for each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Key {
-    Broadcast(IpAddr),
-    Tunnel(Mac),
-    Port(Mac),
-    Neighbour(IpAddr),
-}
-
-impl From<Entry> for Key {
-    fn from(entry: Entry) -> Self {
-        match entry {
-            Entry::Tunnel { mac: BROADCAST, vtep } => Self::Broadcast(vtep),
-            Entry::Tunnel { mac, .. } => Self::Tunnel(mac),
-            Entry::Port { mac } => Self::Port(mac),
-            Entry::Neighbour { ip, .. } => Self::Neighbour(ip),
-        }
-    }
-}
-
 /// The entries of an overlay by their key.
-pub(super) type Found<'a> = HashMap<Key, &'a ListedEntry>;
+pub(super) type EntriesByKey<'a> = HashMap<Key, &'a ListedEntry>;
 
 impl Overlay<'_> {
+    pub(super) fn entries_by_key(&self) -> EntriesByKey<'_> {
+        self.entries.iter().map(|listed| (listed.entry.into(), *listed)).collect()
+    }
+
     /// Plans the changes after which the entries for other hosts are those of `remote`.
     ///
-    /// `earlier_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps` selects stay
+    /// `previous_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps` selects stay
     /// even if they are not in `remote`.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
-        earlier_hosts: &BTreeSet<IpAddr>,
+        previous_hosts: &BTreeSet<IpAddr>,
         keeps: impl Fn(IpAddr) -> bool,
     ) -> Vec<Change> {
-        let found: Found<'_> = self.entries.iter().map(|listed| (listed.entry.into(), *listed)).collect();
-        let wanted = self.wanted_entries(remote);
-        let mut changes = self.repair_local(&found);
-        changes.extend(
-            wanted
-                .iter()
-                .filter(|(link, entry)| is_missing(*link, *entry, &found))
-                .map(|(link, entry)| Change::SetRemote(*link, *entry)),
-        );
-        let wanted: HashSet<Key> = wanted.iter().map(|(_, entry)| Key::from(*entry)).collect();
+        let existing = self.entries_by_key();
+        let required = self.required_entries(remote);
+        let mut changes = self.repair_local(&existing);
+
+        let missing = required.iter().filter(|(link, entry)| is_missing(*link, *entry, &existing));
+        changes.extend(missing.map(|(link, entry)| Change::SetRemote(*link, *entry)));
+
+        let required_keys: HashSet<Key> = required.iter().map(|(_, entry)| Key::from(*entry)).collect();
         let stale = self.entries.iter().filter(|listed| {
-            self.is_remote(listed, earlier_hosts)
-                && !wanted.contains(&listed.entry.into())
-                && !host_of(listed.entry, &found).is_some_and(&keeps)
+            self.is_remote(listed, previous_hosts)
+                && !required_keys.contains(&listed.entry.into())
+                && !host_of(listed.entry, &existing).is_some_and(&keeps)
         });
         changes.extend(stale.map(|listed| Change::Delete(listed.link, listed.entry)));
         changes
     }
 
     /// The entries for the other hosts and their endpoints, each with its link.
-    fn wanted_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
-        let (device, bridge) = (self.device.index, self.bridge.index);
-        let mut wanted: Vec<(u32, Entry)> =
-            remote.vteps.iter().map(|vtep| (device, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
+    fn required_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
+        let devices = self.devices();
+        let mut required: Vec<(u32, Entry)> =
+            remote.vteps.iter().map(|vtep| (devices.vxlan, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
         // A MAC address that is on this host belongs to a container that has moved here. The other host may not know it yet.
         let local = self.local_macs();
         for (mac, endpoint) in remote.endpoints.iter().filter(|(mac, _)| !local.contains(mac)) {
-            wanted.extend(endpoint_entries((device, bridge), *mac, endpoint));
+            required.extend(endpoint_entries(devices, *mac, endpoint));
         }
-        wanted
+        required
     }
 
     /// The MAC addresses with a static entry for the bridge, or for a port other than the VXLAN device.
@@ -90,10 +72,10 @@ impl Overlay<'_> {
     ///
     /// The flag `extern_learn` is not enough. If ADD replaces such an entry by a static one for a container, the flag stays, so
     /// the link is compared, too. And the kernel shows the flag of the first entry for broadcasts on all of them, so
-    /// `earlier_hosts` is compared, too.
-    fn is_remote(&self, listed: &ListedEntry, earlier_hosts: &BTreeSet<IpAddr>) -> bool {
+    /// `previous_hosts` is compared, too.
+    fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
-            Entry::Tunnel { mac: BROADCAST, vtep } if earlier_hosts.contains(&vtep) => true,
+            Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
             _ => listed.is_external() && [self.device.index, self.bridge.index].contains(&listed.link),
         }
     }
@@ -102,23 +84,21 @@ impl Overlay<'_> {
     ///
     /// That happens if a container moves to this host, and ADD creates its entries after the agent has read the tables and
     /// before it changes them.
-    pub(super) fn repair_local(&self, found: &Found<'_>) -> Vec<Change> {
+    pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
-        let neighbour =
-            |ip| found.get(&Key::Neighbour(ip)).filter(|listed| listed.is_static() && !listed.is_external());
         for (mac, port) in self.static_ports() {
-            let addresses = self.ports.get(&port.index).into_iter().flat_map(|(_, addresses)| addresses);
-            let missing = addresses.map(IpNet::addr).filter(|ip| neighbour(*ip).is_none());
+            let missing = port.addresses.iter().map(IpNet::addr).filter(|ip| local_neighbour(*ip, existing).is_none());
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
         }
-        for (port, addresses) in self.ports.values() {
-            for neighbour in addresses.iter().filter_map(|net| neighbour(net.addr())) {
+
+        for port in self.ports.values() {
+            for neighbour in port.addresses.iter().filter_map(|net| local_neighbour(net.addr(), existing)) {
                 if let Entry::Neighbour { mac, .. } = neighbour.entry
-                    && let Some(current) = found.get(&Key::Port(mac))
+                    && let Some(current) = existing.get(&Key::Port(mac))
                     && current.is_external()
                     && current.link == self.device.index
                 {
-                    changes.push(Change::SetLocal(port.index, Entry::Port { mac }));
+                    changes.push(Change::SetLocal(port.link.index, Entry::Port { mac }));
                 }
             }
         }
@@ -126,33 +106,38 @@ impl Overlay<'_> {
     }
 }
 
+/// The neighbour entry that ADD has created for an address.
+fn local_neighbour<'a>(ip: IpAddr, existing: &EntriesByKey<'a>) -> Option<&'a ListedEntry> {
+    existing.get(&Key::Neighbour(ip)).copied().filter(|listed| listed.is_static() && !listed.is_external())
+}
+
 /// The entries for an endpoint of another host, each with its link: the VXLAN device, or the bridge.
 pub(super) fn endpoint_entries(
-    (device, bridge): (u32, u32),
+    Devices { vxlan, bridge }: Devices,
     mac: Mac,
-    endpoint: &RemoteEndpoint,
+    remote: &RemoteEndpoint,
 ) -> impl Iterator<Item = (u32, Entry)> {
-    let forwarding = [(device, Entry::Tunnel { mac, vtep: endpoint.vtep }), (device, Entry::Port { mac })];
-    let neighbours = endpoint.addresses.iter().map(move |ip| (bridge, Entry::Neighbour { ip: *ip, mac }));
+    let forwarding = [(vxlan, Entry::Tunnel { mac, vtep: remote.vtep }), (vxlan, Entry::Port { mac })];
+    let neighbours = remote.endpoint.addresses.iter().map(move |ip| (bridge, Entry::Neighbour { ip: *ip, mac }));
     forwarding.into_iter().chain(neighbours)
 }
 
 /// Whether an entry for another host must be created or replaced. Static entries of other programs and administrators stay.
-fn is_missing(link: u32, entry: Entry, found: &Found<'_>) -> bool {
-    let Some(current) = found.get(&entry.into()) else { return true };
+fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
+    let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
     let is_used = match current.entry {
-        // Without a forwarding entry, it is a leftover of a deleted container.
-        Entry::Neighbour { mac, .. } => found.contains_key(&Key::Port(mac)),
+        // Without a forwarding entry, it is stale state of a deleted container.
+        Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
     if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
 }
 
 /// The tunnel address of the host to which an entry belongs.
-fn host_of(entry: Entry, found: &Found<'_>) -> Option<IpAddr> {
+fn host_of(entry: Entry, existing: &EntriesByKey<'_>) -> Option<IpAddr> {
     match entry {
         Entry::Tunnel { vtep, .. } => Some(vtep),
-        Entry::Port { mac } | Entry::Neighbour { mac, .. } => host_of(found.get(&Key::Tunnel(mac))?.entry, found),
+        Entry::Port { mac } | Entry::Neighbour { mac, .. } => host_of(existing.get(&Key::Tunnel(mac))?.entry, existing),
     }
 }

@@ -3,37 +3,35 @@
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 
-use super::Rejection;
+use super::statistics::Rejection;
 
 /// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented. Some
 /// firewalls drop fragments.
-pub(super) const MAX_SIZE: usize = 1232;
+pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
 /// The largest payload of a datagram.
-pub(super) const MAX_PAYLOAD: usize = MAX_SIZE - 1 - NONCE - Header::SIZE - TAG;
+pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
 /// The oldest version of the datagrams that this program can read and write. The first datagram to a host has it.
 pub(super) const OLDEST_VERSION: u8 = 1;
-/// The newest one. Two processes use the newest version that both know ([`Hello`](super::hello::Hello)).
+/// The newest one. Two processes use the newest version that both know (see `Hello`).
 pub(super) const NEWEST_VERSION: u8 = 1;
 const NONCE: usize = 24;
 const TAG: usize = 16;
 
 /// Length of a key in bytes.
-pub const KEY_SIZE: usize = 32;
+pub(crate) const KEY_SIZE: usize = 32;
 
 /// The keys of the cluster. The first one encrypts, all of them decrypt.
 #[derive(Clone)]
-pub struct Keys(Vec<[u8; KEY_SIZE]>);
+pub(crate) struct Keys(Vec<[u8; KEY_SIZE]>);
 
 impl Keys {
     /// Creates the keys from their bytes.
-    #[must_use]
-    pub fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
+    pub(crate) fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
         Self(keys.to_vec())
     }
 
     /// A key that everybody knows, for `insecure = true`. It detects damaged datagrams, but not attackers.
-    #[must_use]
-    pub fn insecure() -> Self {
+    pub(crate) fn insecure() -> Self {
         Self::new(&[[0; KEY_SIZE]])
     }
 
@@ -52,7 +50,7 @@ impl Keys {
 
     /// Decrypts a datagram.
     pub(super) fn open(&self, datagram: &[u8]) -> Result<(Header, Vec<u8>), Rejection> {
-        if datagram.len() > MAX_SIZE {
+        if datagram.len() > MAX_DATAGRAM_BYTES {
             return Err(Rejection::Malformed);
         }
         let (&version, rest) = datagram.split_first().ok_or(Rejection::Malformed)?;
@@ -63,8 +61,11 @@ impl Keys {
         if sealed.len() < Header::SIZE + TAG {
             return Err(Rejection::Malformed);
         }
-        let open = |key| cipher(key).decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &[version] }).ok();
-        let mut text = self.0.iter().find_map(open).ok_or(Rejection::WrongKey)?;
+
+        let nonce = XNonce::from(*nonce);
+        let text =
+            self.0.iter().find_map(|key| cipher(key).decrypt(&nonce, Payload { msg: sealed, aad: &[version] }).ok());
+        let mut text = text.ok_or(Rejection::WrongKey)?;
         let payload = text.split_off(Header::SIZE);
         Ok((Header::decode(&text).ok_or(Rejection::Malformed)?, payload))
     }
@@ -146,22 +147,22 @@ mod tests {
 
     #[test]
     fn the_largest_payload_fills_the_largest_datagram() {
-        let datagram = keys(&[1]).seal(NEWEST_VERSION, &HEADER, &[0; MAX_PAYLOAD]);
-        assert_eq!(datagram.len(), MAX_SIZE);
+        let datagram = keys(&[1]).seal(NEWEST_VERSION, &HEADER, &[0; MAX_PAYLOAD_BYTES]);
+        assert_eq!(datagram.len(), MAX_DATAGRAM_BYTES);
         assert!(keys(&[1]).open(&datagram).is_ok());
         assert_eq!(keys(&[1]).open(&[datagram.as_slice(), &[0]].concat()), Err(Rejection::Malformed));
     }
 
     proptest! {
         #[test]
-        fn random_bytes_are_refused(bytes in vec(any::<u8>(), 0..MAX_SIZE + 10), version in any::<bool>()) {
+        fn random_bytes_are_refused(bytes in vec(any::<u8>(), 0..MAX_DATAGRAM_BYTES + 10), version in any::<bool>()) {
             let bytes = if version { [&[NEWEST_VERSION], bytes.as_slice()].concat() } else { bytes };
             prop_assert!(keys(&[1, 2]).open(&bytes).is_err());
         }
 
         #[test]
         fn changed_datagrams_are_refused(
-            payload in vec(any::<u8>(), 0..MAX_PAYLOAD), position in any::<prop::sample::Index>(), change in 1..=u8::MAX
+            payload in vec(any::<u8>(), 0..MAX_PAYLOAD_BYTES), position in any::<prop::sample::Index>(), change in 1..=u8::MAX
         ) {
             let datagram = keys(&[1]).seal(NEWEST_VERSION, &HEADER, &payload);
             let position = position.index(datagram.len());

@@ -1,6 +1,6 @@
-//! What two processes tell each other before their first message: the payload of a datagram without a message.
+//! What two processes exchange before their first message: the payload of a datagram without a message.
 //!
-//! Agents of the first versions send no payload there, and ignore it.
+//! Agents of 1d1cf5d send no payload there, and ignore it.
 
 use std::net::SocketAddr;
 
@@ -15,8 +15,7 @@ pub(super) struct Hello {
     pub(super) version: u8,
     /// Where it expects datagrams. If they arrive from another address, the host is behind NAT.
     pub(super) address: SocketAddr,
-    /// From where the datagrams of the receiver arrive, if any has. Otherwise, a host behind NAT would not know that it is. Agents of earlier
-    /// versions do not tell it.
+    /// From where the datagrams of the receiver arrive, if any has. Otherwise, a host behind NAT would not know that it is.
     #[serde(default)]
     pub(super) seen: Option<SocketAddr>,
 }

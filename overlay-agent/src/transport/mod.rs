@@ -1,7 +1,7 @@
 //! Sends and receives the messages of all chitchat instances, encrypted, over one UDP port.
 //!
 //! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver. If the
-//! receiver's number is wrong, the receiver refuses the datagram, and answers with an empty one, which tells the sender the
+//! receiver's number is wrong, the receiver refuses the datagram, and answers with an empty one, which has the
 //! right number. So recorded datagrams cannot be sent to a later process again, and no clock is needed.
 
 mod datagram;
@@ -22,53 +22,38 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
-use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use zstd::bulk::{Compressor, Decompressor};
 
-use crate::wireguard::is_tunnel_address;
-use datagram::{Header, MAX_PAYLOAD, MAX_SIZE, OLDEST_VERSION};
-pub use datagram::{KEY_SIZE, Keys};
+use crate::host::is_tunnel_address;
+use datagram::{Header, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, OLDEST_VERSION};
+pub(crate) use datagram::{KEY_SIZE, Keys};
 use hello::Hello;
 use process_list::ProcessList;
 use session::Session;
-pub(crate) use sockets::Sockets;
-pub use statistics::{Rejection, Statistics};
+pub(crate) use sockets::{Datagrams, Sockets};
+pub(crate) use statistics::{Rejection, Statistics};
 
 /// How many received messages wait for a chitchat instance. If there are more, they are dropped.
-const MAX_WAITING: usize = 256;
+const MAX_WAITING_MESSAGES: usize = 256;
 
 /// The size limit of decompressed messages, in bytes. Those of chitchat are a little shorter.
-const MAX_MESSAGE: usize = 1 << 16;
+const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// Sends and receives datagrams: a UDP socket, or a network in memory in the tests.
-#[async_trait]
-pub trait Datagrams: Send + Sync + 'static {
-    /// Sends a datagram.
-    async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
-    /// Waits for a datagram, and returns its length and its sender. Can be cancelled.
-    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
+/// A received message, decoded and as bytes.
+struct Received {
+    from: SocketAddr,
+    message: ChitchatMessage,
+    bytes: Vec<u8>,
 }
 
-#[async_trait]
-impl Datagrams for UdpSocket {
-    async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        UdpSocket::send_to(self, datagram, to).await.map(drop)
-    }
-
-    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        UdpSocket::recv_from(self, buffer).await
-    }
-}
-
-/// A received message with its sender, decoded and as bytes.
-type Received = (SocketAddr, ChitchatMessage, Vec<u8>);
 type Inboxes = Arc<Mutex<HashMap<u32, mpsc::Sender<Received>>>>;
 
 /// The UDP port that all chitchat instances of this process share. It is closed when the last clone is dropped.
 #[derive(Clone)]
-pub struct Port {
+pub(crate) struct Port {
+    keys: watch::Sender<Keys>,
     outbox: mpsc::UnboundedSender<Outgoing>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
@@ -80,17 +65,15 @@ enum Outgoing {
 }
 
 impl Port {
-    /// Starts a task that sends and receives. `address` is where other hosts reach this one. The keys can be changed while it runs.
-    ///
-    /// # Errors
-    /// When there is no memory for the compression.
-    pub fn start(datagrams: impl Datagrams, address: SocketAddr, keys: watch::Receiver<Keys>) -> io::Result<Self> {
+    /// Starts a task that sends and receives. `address` is where other hosts reach this one.
+    pub(crate) fn start(datagrams: impl Datagrams, address: SocketAddr, keys: Keys) -> io::Result<Self> {
         let (outbox, outgoing) = mpsc::unbounded_channel();
-        let port = Self { outbox, inboxes: Inboxes::default(), statistics: Arc::default() };
+        let port =
+            Self { keys: watch::Sender::new(keys), outbox, inboxes: Inboxes::default(), statistics: Arc::default() };
         let worker = Worker {
             datagrams,
             address,
-            keys,
+            keys: port.keys.subscribe(),
             session: rand::random_range(1..=u64::MAX),
             counter: 0,
             peers: HashMap::new(),
@@ -104,27 +87,31 @@ impl Port {
         Ok(port)
     }
 
+    /// Replaces the keys.
+    pub(crate) fn set_keys(&self, keys: Keys) {
+        self.keys.send_replace(keys);
+    }
+
     /// Returns the transport of one chitchat instance: 0 for the hosts, otherwise the VNI of a network.
-    #[must_use]
-    pub fn instance(&self, instance: u32) -> impl Transport {
+    pub(crate) fn instance(&self, instance: u32) -> impl Transport {
         Instance { port: self.clone(), instance }
     }
 
     /// Sends a message of an instance that chitchat has not made itself.
-    pub fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
+    pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
         // Fails only if the port is closed, which `Instance` reports.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
     /// Makes another process answer with an empty datagram.
-    pub fn greet(&self, to: SocketAddr) {
+    pub(crate) fn greet(&self, to: SocketAddr) {
         // Fails only if the port is closed, which `Instance` reports.
         let _ = self.outbox.send(Outgoing::Greeting(to));
     }
 
     /// What has been sent, received and refused until now. Nothing is sent or received as long as the result exists.
-    pub fn statistics(&self) -> MutexGuard<'_, Statistics> {
-        self.statistics.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn statistics(&self) -> MutexGuard<'_, Statistics> {
+        lock(&self.statistics)
     }
 }
 
@@ -136,8 +123,8 @@ struct Instance {
 #[async_trait]
 impl Transport for Instance {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let (sender, inbox) = mpsc::channel(MAX_WAITING);
-        self.port.inboxes.lock().unwrap_or_else(PoisonError::into_inner).insert(self.instance, sender);
+        let (sender, inbox) = mpsc::channel(MAX_WAITING_MESSAGES);
+        lock(&self.port.inboxes).insert(self.instance, sender);
         Ok(Box::new(InstanceSocket {
             instance: self.instance,
             inbox,
@@ -168,13 +155,12 @@ impl Socket for InstanceSocket {
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
-            let (from, message, bytes) = self.inbox.recv().await.context("the UDP port is closed")?;
+            let Received { from, message, bytes } = self.inbox.recv().await.context("the UDP port is closed")?;
             // chitchat would panic if its list of processes did not fit into a message.
             if self.processes.add(&bytes) {
                 return Ok((from, message));
             }
-            let mut statistics = self.statistics.lock().unwrap_or_else(PoisonError::into_inner);
-            statistics.reject(from.ip(), Rejection::TooManyProcesses);
+            lock(&self.statistics).reject(from.ip(), Rejection::TooManyProcesses);
         }
     }
 }
@@ -213,35 +199,31 @@ struct Peer {
 
 impl<D: Datagrams> Worker<D> {
     async fn run(mut self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
-        let mut buffer = [0; MAX_SIZE + 1];
-        let mut earlier_keys = self.keys.borrow().clone();
+        let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
+        let mut keys = self.keys.borrow().clone();
         loop {
             tokio::select! {
-                            Ok(()) = self.keys.changed() => {
-                                let keys = self.keys.borrow_and_update().clone();
-                                if !keys.contains_all(&earlier_keys) {
-                                    self.update_statistics(|statistics| {
-            statistics.authenticated.clear();
-            statistics.has_removed_key = true;
-            });
-                                }
-                                earlier_keys = keys;
-                            }
-                            message = outgoing.recv() => match message {
-                                Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
-                                Some(Outgoing::Greeting(to)) => self.send_empty(to, 0).await,
-                                None => return,
-                            },
-                            received = self.datagrams.recv_from(&mut buffer) => match received {
-                                Ok((size, from)) => {
-                                    if let Err(rejection) = self.receive(&buffer[..size], from).await {
-                                        self.update_statistics(|statistics| statistics.reject(from.ip(), rejection));
-                                    }
-                                }
-                                // An ICMP error for an earlier datagram: the other host's agent is not running.
-                                Err(error) => debug!("receive datagram: {error}"),
-                            },
+                Ok(()) = self.keys.changed() => {
+                    let previous = std::mem::replace(&mut keys, self.keys.borrow_and_update().clone());
+                    if !keys.contains_all(&previous) {
+                        lock(&self.statistics).note_removed_key();
+                    }
+                }
+                message = outgoing.recv() => match message {
+                    Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
+                    Some(Outgoing::Greeting(to)) => self.send_empty(to, 0).await,
+                    None => return,
+                },
+                received = self.datagrams.recv_from(&mut buffer) => match received {
+                    Ok((size, from)) => {
+                        if let Err(rejection) = self.receive(&buffer[..size], from).await {
+                            lock(&self.statistics).reject(from.ip(), rejection);
                         }
+                    }
+                    // An ICMP error for a previous datagram: the other host's agent is not running.
+                    Err(error) => debug!("receive datagram: {error}"),
+                },
+            }
         }
     }
 
@@ -252,11 +234,12 @@ impl<D: Datagrams> Worker<D> {
             peer.waiting.insert(instance, message);
             return self.send_empty(to, 0).await;
         }
+
         let message = match self.compressor.compress(&message) {
             Ok(message) => message,
             Err(error) => return debug!("compress message: {error}"),
         };
-        let parts = message.chunks(MAX_PAYLOAD);
+        let parts = message.chunks(MAX_PAYLOAD_BYTES);
         let Ok(number) = u8::try_from(parts.len()) else {
             return debug!("a message of {} bytes is too long", message.len());
         };
@@ -265,7 +248,7 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
-    /// Sends a datagram without a message, to tell another process the session of this one.
+    /// Sends a datagram without a message, by which another process learns the session of this one.
     async fn send_empty(&mut self, to: SocketAddr, session: u64) {
         // The address of a process that has not sent anything yet is only known from others.
         let hello = Hello::new(self.address, Some(to).filter(|_| session != 0)).encode();
@@ -281,7 +264,7 @@ impl<D: Datagrams> Worker<D> {
         let version = self.peers.get(&to).map_or(0, |peer| peer.version).max(OLDEST_VERSION);
         let datagram = self.keys.borrow().seal(version, &Header { counter: self.counter, ..header }, payload);
         match self.datagrams.send_to(&datagram, to).await {
-            Ok(()) => self.update_statistics(|statistics| statistics.sent += datagram.len() as u64),
+            Ok(()) => lock(&self.statistics).sent += datagram.len() as u64,
             Err(error) => debug!("send datagram to {to}: {error}"),
         }
     }
@@ -295,14 +278,12 @@ impl<D: Datagrams> Worker<D> {
             }
             return Err(Rejection::Unconfirmed);
         }
+
         let session = self.sessions.entry(header.from).or_default();
         session.accept(header.counter)?;
         let hello = if header.parts == 0 { Hello::decode(&payload) } else { None };
         let message = if header.parts == 0 { None } else { session.add(&header, payload)? };
-        self.update_statistics(|statistics| {
-            statistics.received += datagram.len() as u64;
-            statistics.authenticated.insert(from);
-        });
+        lock(&self.statistics).accept(from, datagram.len());
 
         let peer = self.peers.entry(from).or_default();
         let is_new = peer.session != header.from;
@@ -310,13 +291,14 @@ impl<D: Datagrams> Worker<D> {
         if let Some(hello) = hello {
             peer.version = hello.common_version();
             if !is_tunnel_address(from.ip()) {
-                let own = self.address.ip();
-                self.update_statistics(|statistics| {
-                    statistics.note_address(hello.address, from);
-                    statistics.public_addresses.extend(hello.seen.map(|seen| seen.ip()).filter(|seen| *seen != own));
-                });
+                let mut statistics = lock(&self.statistics);
+                statistics.note_source(hello.address, from);
+                statistics
+                    .public_addresses
+                    .extend(hello.seen.map(|seen| seen.ip()).filter(|seen| *seen != self.address.ip()));
             }
         }
+
         if is_new {
             self.send_empty(from, header.from).await;
         }
@@ -329,18 +311,19 @@ impl<D: Datagrams> Worker<D> {
 
     /// Passes a message to its chitchat instance. If this host has left the network, the message is dropped.
     fn deliver(&mut self, instance: u32, from: SocketAddr, message: &[u8]) -> Result<(), Rejection> {
-        let message = self.decompressor.decompress(message, MAX_MESSAGE).map_err(|_| Rejection::Malformed)?;
+        let message = self.decompressor.decompress(message, MAX_MESSAGE_BYTES).map_err(|_| Rejection::Malformed)?;
         let decoded = ChitchatMessage::deserialize(&mut message.as_slice()).map_err(|_| Rejection::Malformed)?;
-        let mut inboxes = self.inboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inboxes = lock(&self.inboxes);
         if let Some(inbox) = inboxes.get(&instance)
-            && let Err(mpsc::error::TrySendError::Closed(_)) = inbox.try_send((from, decoded, message))
+            && let Err(mpsc::error::TrySendError::Closed(_)) =
+                inbox.try_send(Received { from, message: decoded, bytes: message })
         {
             inboxes.remove(&instance);
         }
         Ok(())
     }
+}
 
-    fn update_statistics(&self, change: impl FnOnce(&mut Statistics)) {
-        change(&mut self.statistics.lock().unwrap_or_else(PoisonError::into_inner));
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

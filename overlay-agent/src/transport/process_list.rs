@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
 /// How long the list may be, in bytes. A message has 65,507, and needs some for changes.
-const MAX_SIZE: usize = 60_000;
+const MAX_LIST_BYTES: usize = 60_000;
 /// Heartbeat and versions of a process in the list.
 const DIGEST: usize = 3 * 8;
 /// Magic number and protocol version of a message.
@@ -37,7 +37,7 @@ impl ProcessList {
         let mut new = parse(message).unwrap_or_default();
         new.retain(|process| !self.processes.contains(process));
         let size = self.size + new.iter().map(size).sum::<usize>();
-        if !new.is_empty() && size > MAX_SIZE {
+        if !new.is_empty() && size > MAX_LIST_BYTES {
             return false;
         }
         self.size = size;
@@ -57,13 +57,14 @@ fn parse(message: &[u8]) -> Option<Vec<ChitchatId>> {
     if !WITH_LIST.contains(kind) {
         return None;
     }
+
     let count = u16::deserialize(&mut rest).ok()?;
-    let process = |_| {
+    let processes = (0..count).map(|_| {
         let process = ChitchatId::deserialize(&mut rest).ok()?;
         rest = rest.get(DIGEST..)?;
         Some(process)
-    };
-    (0..count).map(process).collect()
+    });
+    processes.collect()
 }
 
 #[cfg(test)]

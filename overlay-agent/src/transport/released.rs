@@ -8,7 +8,7 @@ use chitchat::{ChitchatMessage, Deserializable};
 use zstd::bulk::Decompressor;
 
 use super::session::Session;
-use super::{Keys, MAX_MESSAGE};
+use super::{Keys, MAX_MESSAGE_BYTES};
 
 /// The values that the host has sent, by the chitchat instance.
 pub(crate) fn values() -> Vec<(u32, String)> {
@@ -26,7 +26,7 @@ pub(crate) fn values() -> Vec<(u32, String)> {
             continue;
         }
         let message = session.add(&header, payload).unwrap().expect("each message fits into one datagram");
-        let message = decompressor.decompress(&message, MAX_MESSAGE).unwrap();
+        let message = decompressor.decompress(&message, MAX_MESSAGE_BYTES).unwrap();
         let message = ChitchatMessage::deserialize(&mut message.as_slice()).unwrap();
         // The fields of messages are private.
         let text = format!("{message:?}");

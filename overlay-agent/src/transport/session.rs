@@ -1,7 +1,7 @@
 //! Detects repeated datagrams of another process, and joins the parts of its messages.
 
-use super::Rejection;
 use super::datagram::Header;
+use super::statistics::Rejection;
 
 /// The datagrams that this process has received from another one.
 #[derive(Debug, Default)]
@@ -30,6 +30,7 @@ impl Session {
             self.highest = counter;
             return Ok(());
         }
+
         let age = u32::try_from(self.highest - counter).unwrap_or(u32::MAX);
         let bit = 1_u128.checked_shl(age).ok_or(Rejection::Replayed)?;
         if self.arrived & bit != 0 {
@@ -48,10 +49,11 @@ impl Session {
         if header.part >= header.parts {
             return Err(Rejection::Malformed);
         }
+
         let message = match &mut self.message {
             Some(message) if message.first == first => message,
             Some(message) if message.first > first => return Ok(None),
-            other => other.insert(PartialMessage { first, parts: vec![None; usize::from(header.parts)] }),
+            slot => slot.insert(PartialMessage { first, parts: vec![None; usize::from(header.parts)] }),
         };
         *message.parts.get_mut(usize::from(header.part)).ok_or(Rejection::Malformed)? = Some(payload);
         if message.parts.iter().any(Option::is_none) {

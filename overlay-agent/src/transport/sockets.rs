@@ -9,11 +9,19 @@ use async_trait::async_trait;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use super::Datagrams;
-use crate::wireguard::is_tunnel_address;
+use crate::host::is_tunnel_address;
 
-/// How long the earlier sockets of this process may use the port. When the agent takes another address, their tasks end a moment later.
-const RELEASE_TIME: Duration = Duration::from_secs(1);
+/// How long the previous sockets of this process may use the port. When the agent takes another address, their tasks end a moment later.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
+#[async_trait]
+pub(crate) trait Datagrams: Send + Sync + 'static {
+    /// Sends a datagram.
+    async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
+    /// Waits for a datagram, and returns its length and its sender. Can be cancelled.
+    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
+}
 
 /// The sockets. Each datagram is sent by that which has a route to the receiver.
 pub(crate) struct Sockets {
@@ -36,12 +44,13 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
     let start = Instant::now();
     let socket = loop {
         match UdpSocket::bind(address).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < RELEASE_TIME => {
-                tokio::time::sleep(RELEASE_TIME / 100).await;
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < RELEASE_TIMEOUT => {
+                tokio::time::sleep(RELEASE_TIMEOUT / 100).await;
             }
             bound => break bound.with_context(|| format!("open UDP port {address}"))?,
         }
     };
+
     // A host that joins receives the states of many hosts at once. Ignore errors: without CAP_NET_ADMIN, chitchat repeats
     // what the default buffer could not hold.
     let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));

@@ -11,7 +11,7 @@ const MAX_SENDERS: usize = 1000;
 
 /// Why a datagram was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rejection {
+pub(crate) enum Rejection {
     /// It is too short, too long, or damaged.
     Malformed,
     /// It has a version that this program does not know.
@@ -29,23 +29,23 @@ pub enum Rejection {
 
 /// Counters of the UDP port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Statistics {
+pub(crate) struct Statistics {
     /// Bytes sent, without the headers of IP and UDP.
-    pub sent: u64,
+    pub(crate) sent: u64,
     /// Bytes received and accepted, without the headers of IP and UDP.
-    pub received: u64,
+    pub(crate) received: u64,
     /// Number of refused datagrams, by reason.
-    pub rejected: BTreeMap<Rejection, u64>,
+    pub(crate) rejected: BTreeMap<Rejection, u64>,
     /// When a datagram of each sender was last refused, and why. Only the first thousand senders are listed.
-    pub senders: BTreeMap<(IpAddr, Rejection), Instant>,
+    pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
     /// The hosts of which datagrams have arrived from another address than their own, with that address.
-    pub translated: BTreeMap<SocketAddr, SocketAddr>,
+    pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
     /// The other addresses than its own from which datagrams of this host arrive. Empty unless it is behind NAT.
-    pub public_addresses: BTreeSet<IpAddr>,
+    pub(crate) public_addresses: BTreeSet<IpAddr>,
     /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is still valid.
-    pub authenticated: BTreeSet<SocketAddr>,
+    pub(crate) authenticated: BTreeSet<SocketAddr>,
     /// Whether a key was removed from the configuration while this process ran.
-    pub has_removed_key: bool,
+    pub(crate) has_removed_key: bool,
 }
 
 impl Statistics {
@@ -56,18 +56,26 @@ impl Statistics {
         }
     }
 
+    pub(super) fn accept(&mut self, sender: SocketAddr, bytes: usize) {
+        self.received += bytes as u64;
+        self.authenticated.insert(sender);
+    }
+
+    pub(super) fn note_removed_key(&mut self) {
+        self.authenticated.clear();
+        self.has_removed_key = true;
+    }
+
     /// Notes from which address the datagrams of a host arrive.
-    pub(super) fn note_address(&mut self, own: SocketAddr, from: SocketAddr) {
-        if own != from && self.translated.len() < MAX_SENDERS {
-            self.translated.insert(own, from);
+    pub(super) fn note_source(&mut self, advertised: SocketAddr, source: SocketAddr) {
+        if advertised != source && self.translated.len() < MAX_SENDERS {
+            self.translated.insert(advertised, source);
         }
     }
 
     /// Hosts from which a datagram was refused for this reason in the last ten seconds.
-    pub fn senders_with(&self, rejection: Rejection) -> impl Iterator<Item = IpAddr> {
-        let is_recent = move |((_, reason), last): &(&(IpAddr, Rejection), &Instant)| {
-            *reason == rejection && last.elapsed() < Duration::from_secs(10)
-        };
-        self.senders.iter().filter(is_recent).map(|((sender, _), _)| *sender)
+    pub(crate) fn senders_with(&self, rejection: Rejection) -> impl Iterator<Item = IpAddr> {
+        let recent = self.senders.iter().filter(|(_, time)| time.elapsed() < Duration::from_secs(10));
+        recent.filter_map(move |((sender, reason), _)| (*reason == rejection).then_some(*sender))
     }
 }

@@ -11,9 +11,9 @@ use model::{
     LinkName, LinkSpec, Netns, RoutingRule,
 };
 
-use super::is_tunnel_address;
 use super::key::PublicKey;
 use super::netlink::{Peer, PeerChange, WireGuard};
+use crate::host::is_tunnel_address;
 
 /// The bytes that WireGuard adds to each packet: an IPv6 header, a UDP header, and its own.
 const OVERHEAD: u32 = 40 + 8 + 32;
@@ -43,6 +43,7 @@ impl Device {
             Err(error) if error.errno != EEXIST => return Err(error),
             _ => {}
         }
+
         let address = IpNet::V6(Ipv6Net::new_assert(address, 64));
         Ok(Self { linux, wireguard: WireGuard::open()?, address, endpoint })
     }
@@ -63,6 +64,7 @@ impl Device {
         let Some(public_key) = settings.public_key else {
             return Err(KernelError::other(format!("set the key of {NAME}"), "the device has none"));
         };
+
         let name = LinkName::Name(NAME.to_owned());
         let link = self.linux.link(Netns::Host, &name)?.unwrap_or_default();
         // Only this host and the other hosts may send packets into the tunnels, and only to each other. Otherwise this host would
@@ -73,6 +75,7 @@ impl Device {
         if !link.up {
             changes.push(Change::Up(name.clone(), true));
         }
+
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
         // The host may have had another id.
         let old = addresses.iter().filter(|net| **net != self.address && is_tunnel_address(net.addr()));
@@ -81,6 +84,7 @@ impl Device {
             self.enable_ipv6()?;
             changes.push(Change::AddAddress(name, Address::new(self.address, true)));
         }
+
         let answers = self.linux.apply(Netns::Host, &changes).into_iter();
         answers.filter(|answer| !matches!(answer, Err(error) if error.errno == EEXIST)).collect::<Result<(), _>>()?;
         Ok((public_key, settings.peers))
@@ -122,20 +126,22 @@ impl Device {
         mut changes: Vec<(PublicKey, PeerChange)>,
         peers: &BTreeMap<PublicKey, Peer>,
     ) -> Result<(), KernelError> {
-        let mut silent = Vec::new();
+        let mut paused = Vec::new();
         for (key, change) in changes.iter_mut().filter(|(_, change)| change.endpoint.is_some()) {
             if let Some(peer) = peers.get(key) {
                 change.keepalive.get_or_insert(peer.keepalive);
-                silent.push((*key, 0));
+                paused.push((*key, 0));
             }
         }
-        self.set_keepalive(silent)?;
+        self.set_keepalive(paused)?;
         self.wireguard.change_peers(NAME, &changes)
     }
 
     fn set_keepalive(&mut self, peers: impl IntoIterator<Item = (PublicKey, u16)>) -> Result<(), KernelError> {
-        let change = |(key, seconds)| (key, PeerChange { keepalive: Some(seconds), ..PeerChange::default() });
-        self.wireguard.change_peers(NAME, &peers.into_iter().map(change).collect::<Vec<_>>())
+        let changes = peers
+            .into_iter()
+            .map(|(key, seconds)| (key, PeerChange { keepalive: Some(seconds), ..PeerChange::default() }));
+        self.wireguard.change_peers(NAME, &changes.collect::<Vec<_>>())
     }
 
     /// Lets this host forward packets between other hosts.

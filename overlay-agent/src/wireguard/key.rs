@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 
 use crate::transport::KEY_SIZE;
 
-/// The public key of a host's device. As JSON, it is the text that `wg show` prints.
+/// The public key of a host's device. As JSON, it is the string that `wg show` prints.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PublicKey(pub(super) [u8; KEY_SIZE]);
+pub(crate) struct PublicKey(pub(super) [u8; KEY_SIZE]);
 
 impl fmt::Debug for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,31 +32,27 @@ impl<'de> Deserialize<'de> for PublicKey {
     }
 }
 
-/// Names a key of the cluster without telling it.
-pub type Fingerprint = u64;
+/// Names a key of the cluster without revealing it.
+pub(crate) type Fingerprint = u64;
 
 /// The preshared keys of WireGuard that belong to the keys of the cluster, in the same order.
 ///
-/// A host can only connect with one of them. So a machine with a stolen key is disconnected when the cluster's key is replaced.
+/// A host can only connect with one of them. So a machine with a stolen key is disconnected when the cluster's key is rotated.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
+pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
 impl PresharedKeys {
     /// Derives them from the keys of the cluster.
-    #[must_use]
-    pub fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
-        let derive =
-            |label: &str, key: &[u8]| <[u8; 32]>::from(Sha256::new_with_prefix(label).chain_update(key).finalize());
-        let fingerprint = |key: &[u8]| {
+    pub(crate) fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
+        let derived = keys.iter().map(|key| {
             let [a, b, c, d, e, f, g, h, ..] = derive("cnm cluster key, fingerprint", key);
-            Fingerprint::from_be_bytes([a, b, c, d, e, f, g, h])
-        };
-        Self(keys.iter().map(|key| (fingerprint(key), derive("cnm cluster key, WireGuard", key))).collect())
+            (Fingerprint::from_be_bytes([a, b, c, d, e, f, g, h]), derive("cnm cluster key, WireGuard", key))
+        });
+        Self(derived.collect())
     }
 
     /// Whether there is none, because everybody may change the overlays (`insecure = true`).
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -65,17 +61,20 @@ impl PresharedKeys {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
-    /// The first key that another host has, too. While the cluster's key is being replaced, the hosts can have several: `is_first` says
+    /// The first key that another host has, too. While the cluster's key is being rotated, the hosts can have several: `is_first` says
     /// that the order of this host counts, not that of the other one.
-    pub(super) fn common(&self, others: &[Fingerprint], is_first: bool) -> Option<[u8; KEY_SIZE]> {
-        let find = |wanted: &Fingerprint| self.0.iter().find(|(fingerprint, _)| fingerprint == wanted);
+    pub(super) fn common(&self, offered: &[Fingerprint], is_first: bool) -> Option<[u8; KEY_SIZE]> {
         let first = if is_first {
-            self.0.iter().find(|(fingerprint, _)| others.contains(fingerprint))
+            self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint))
         } else {
-            others.iter().find_map(find)
+            offered.iter().find_map(|offer| self.0.iter().find(|(fingerprint, _)| fingerprint == offer))
         };
         first.map(|(_, key)| *key)
     }
+}
+
+fn derive(label: &str, key: &[u8]) -> [u8; KEY_SIZE] {
+    Sha256::new_with_prefix(label).chain_update(key).finalize().into()
 }
 
 #[cfg(test)]
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_hosts_choose_the_same_key_while_the_keys_are_replaced() {
+    fn two_hosts_choose_the_same_key_while_the_keys_are_rotated() {
         let [old, new, other] = [[1; KEY_SIZE], [2; KEY_SIZE], [3; KEY_SIZE]];
         let steps = [vec![old], vec![old, new], vec![new, old], vec![new]].map(|keys| PresharedKeys::new(&keys));
         for (one, two) in steps.iter().zip(&steps[1..]).chain(steps.iter().zip(&steps)) {

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use model::KernelError;
 use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16};
 
 use super::key::PublicKey;
+use crate::clock::unix_time;
+use crate::kernel::refused;
 use crate::transport::KEY_SIZE;
 
 /// The message type of the controller, which knows the families (`GENL_ID_CTRL`).
@@ -65,7 +67,7 @@ pub(super) struct Settings {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) preshared_key: [u8; KEY_SIZE],
-    /// Where it was last heard, or where it was said to be.
+    /// From where its last packet has arrived, or where it was said to be.
     pub(super) endpoint: Option<SocketAddr>,
     /// Seconds between two packets that keep the connection open. 0: it may close.
     pub(super) keepalive: u16,
@@ -94,6 +96,7 @@ impl WireGuard {
         let mut batch = socket.batch();
         batch.message(CONTROLLER, 0, &[CTRL_CMD_GETFAMILY, 1, 0, 0]);
         batch.text(CTRL_ATTR_FAMILY_NAME, "wireguard");
+
         let family = |message: &Message<'_>| message.attributes(HEADER).find(CTRL_ATTR_FAMILY_ID).map(read_u16);
         match socket.ask(&batch, family).map_err(failed)? {
             Ok(Some(family)) => Ok(Self { socket, family }),
@@ -109,9 +112,10 @@ impl WireGuard {
             batch.list(*family, &[WG_CMD_GET_DEVICE, 1, 0, 0]);
             batch.text(WGDEVICE_A_IFNAME, device);
         };
+
         let mut settings = Settings { public_key: None, port: 0, peers: BTreeMap::new() };
         let parts = socket.dump(request, |parts: &mut Vec<Settings>, message| parts.push(parse(&message)));
-        for part in parts.map_err(|refusal| refused(&format!("read the peers of {device}"), refusal))? {
+        for part in parts.map_err(|refusal| refused(format!("read the peers of {device}"), refusal))? {
             settings.public_key = settings.public_key.or(part.public_key);
             settings.port = settings.port.max(part.port);
             // A peer with many addresses is continued in the next message.
@@ -193,42 +197,37 @@ impl PeerChange {
     }
 }
 
-fn refused(what: &str, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
-}
-
 fn parse(message: &Message<'_>) -> Settings {
     let attributes = message.attributes(HEADER);
-    let key = |attributes: Attributes<'_>, kind| attributes.find(kind).and_then(|key| key.try_into().ok());
     let peers = Attributes::inside(attributes.find(WGDEVICE_A_PEERS).unwrap_or_default());
-    let peers = peers.filter_map(|(_, peer)| {
-        let peer = Attributes::inside(peer);
-        let addresses = Attributes::inside(peer.find(WGPEER_A_ALLOWEDIPS).unwrap_or_default());
-        let address = |(_, entry)| {
-            let octets: [u8; 16] = Attributes::inside(entry).find(WGALLOWEDIP_A_IPADDR)?.try_into().ok()?;
-            Some(Ipv6Addr::from(octets))
-        };
-        let settings = Peer {
-            preshared_key: key(peer, WGPEER_A_PRESHARED_KEY).unwrap_or_default(),
-            endpoint: peer.find(WGPEER_A_ENDPOINT).and_then(parse_endpoint),
-            keepalive: peer.find(WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL).map_or(0, read_u16),
-            addresses: addresses.filter_map(address).collect(),
-            handshake: peer.find(WGPEER_A_LAST_HANDSHAKE_TIME).and_then(time_since),
-        };
-        Some((PublicKey(key(peer, WGPEER_A_PUBLIC_KEY)?), settings))
-    });
     Settings {
-        public_key: key(attributes, WGDEVICE_A_PUBLIC_KEY).map(PublicKey),
+        public_key: parse_key(attributes, WGDEVICE_A_PUBLIC_KEY).map(PublicKey),
         port: attributes.find(WGDEVICE_A_LISTEN_PORT).map_or(0, read_u16),
-        peers: peers.collect(),
+        peers: peers.filter_map(|(_, peer)| parse_peer(Attributes::inside(peer))).collect(),
     }
+}
+
+fn parse_peer(attributes: Attributes<'_>) -> Option<(PublicKey, Peer)> {
+    let allowed = Attributes::inside(attributes.find(WGPEER_A_ALLOWEDIPS).unwrap_or_default());
+    let addresses = allowed.filter_map(|(_, entry)| Attributes::inside(entry).find(WGALLOWEDIP_A_IPADDR));
+    let peer = Peer {
+        preshared_key: parse_key(attributes, WGPEER_A_PRESHARED_KEY).unwrap_or_default(),
+        endpoint: attributes.find(WGPEER_A_ENDPOINT).and_then(parse_endpoint),
+        keepalive: attributes.find(WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL).map_or(0, read_u16),
+        addresses: addresses.filter_map(|octets| <[u8; 16]>::try_from(octets).ok()).map(Ipv6Addr::from).collect(),
+        handshake: attributes.find(WGPEER_A_LAST_HANDSHAKE_TIME).and_then(time_since),
+    };
+    Some((PublicKey(parse_key(attributes, WGPEER_A_PUBLIC_KEY)?), peer))
+}
+
+fn parse_key(attributes: Attributes<'_>, kind: u16) -> Option<[u8; KEY_SIZE]> {
+    attributes.find(kind)?.try_into().ok()
 }
 
 /// The time since a `struct __kernel_timespec`. `None` if it is 0.
 fn time_since(time: &[u8]) -> Option<Duration> {
     let seconds = u64::from_ne_bytes(time.get(..8)?.try_into().ok()?);
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    (seconds != 0).then(|| now.saturating_sub(Duration::from_secs(seconds)))
+    (seconds != 0).then(|| Duration::from_secs(unix_time().saturating_sub(seconds)))
 }
 
 /// Encodes an address as `struct sockaddr_in` or `struct sockaddr_in6`.

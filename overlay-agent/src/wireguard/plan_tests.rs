@@ -3,6 +3,7 @@
 use std::slice::from_ref;
 
 use super::*;
+use crate::wireguard::Tunnel;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -13,7 +14,7 @@ fn host(id: u8, is_behind_nat: bool) -> TunnelHost {
         public_key: PublicKey([id; 32]),
         endpoint: (ip, 4795).into(),
         keys: keys(&[1]).fingerprints(),
-        heard: BTreeMap::new(),
+        observed: BTreeMap::new(),
         relay: None,
     };
     TunnelHost { id: id.into(), tunnel, is_behind_nat, public_address: None, has_traffic: true }
@@ -131,7 +132,7 @@ fn a_host_with_another_address_is_found_there_at_once() {
 #[test]
 fn hosts_behind_nat_are_tried_where_a_seed_hears_them_and_in_the_own_network() {
     let (mut seed, mut two) = (host(9, false), host(2, true));
-    seed.tunnel.heard = BTreeMap::from([(2, "203.0.113.2:2000".parse().unwrap())]);
+    seed.tunnel.observed = BTreeMap::from([(2, "203.0.113.2:2000".parse().unwrap())]);
     let mut one = Simulation::new(host(1, true));
     let tried = one.tried(&[two.clone(), seed.clone()], &two, 12);
     assert_eq!(tried, ["203.0.113.2:2000", "203.0.113.2:2000"], "this host has the same address as the other one");
@@ -146,9 +147,9 @@ fn two_hosts_behind_nat_without_a_direct_connection_use_the_same_seed() {
     let heard = BTreeMap::from([(1, "203.0.113.1:1000".parse().unwrap()), (2, "203.0.113.2:2000".parse().unwrap())]);
     let mut seeds = [host(7, false), host(8, false), host(9, false)];
     // The first one does not hear both.
-    seeds[0].tunnel.heard = BTreeMap::from([(1, "203.0.113.1:1000".parse().unwrap())]);
-    seeds[1].tunnel.heard.clone_from(&heard);
-    seeds[2].tunnel.heard.clone_from(&heard);
+    seeds[0].tunnel.observed = BTreeMap::from([(1, "203.0.113.1:1000".parse().unwrap())]);
+    seeds[1].tunnel.observed.clone_from(&heard);
+    seeds[2].tunnel.observed.clone_from(&heard);
     for (own, other) in [(&one, &two), (&two, &one)] {
         let mut simulation = Simulation::new(own.clone());
         let hosts = [from_ref(other), &seeds[..]].concat();
@@ -194,5 +195,5 @@ fn only_connected_hosts_behind_nat_are_told_to_the_others() {
     for connected in [&hosts[0], &hosts[2]] {
         (one.peer(connected).handshake, one.peer(connected).endpoint) = (Some(SECOND), Some(from));
     }
-    assert_eq!(heard(&hosts, &one.peers), BTreeMap::from([(2, from)]));
+    assert_eq!(observed(&hosts, &one.peers), BTreeMap::from([(2, from)]));
 }

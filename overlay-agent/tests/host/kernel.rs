@@ -183,7 +183,7 @@ fn cost_of_a_new_container_in_the_kernel() {
         let (vtep, addresses) = (IpAddr::from([192, 0, 2, 8]), BTreeSet::from([address(number)]));
         network.endpoints.insert(
             mac_of(address(number)),
-            RemoteEndpoint { vtep, addresses, names: Vec::new(), ports: BTreeSet::new() },
+            RemoteEndpoint { vtep, endpoint: Endpoint { addresses, ..Endpoint::default() } },
         );
     };
     let mut network = remote(&[("192.0.2.8", &[])]);

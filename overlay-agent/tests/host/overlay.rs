@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use model::{ControlPlane, Firewall as _, Intent, Mac, Owner, VxlanSenders, network_group};
 use netfilter::HostFirewall;
 use overlay_agent::kernel::{OverlayTables, Update};
-use overlay_agent::networks::{LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use overlay_agent::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use overlay_agent::notifications::Received;
 
 pub(crate) const VNI: Vni = 94;
@@ -187,7 +187,13 @@ pub(crate) fn exchange(hosts: &mut [Overlay<'_>]) {
             remote.vteps.insert(network.vtep);
             remote.endpoints.extend(network.endpoints.iter().map(|(mac, endpoint)| {
                 let (addresses, names) = (endpoint.addresses.clone(), endpoint.names.clone());
-                (*mac, RemoteEndpoint { vtep: network.vtep, addresses, names, ports: BTreeSet::new() })
+                (
+                    *mac,
+                    RemoteEndpoint {
+                        vtep: network.vtep,
+                        endpoint: Endpoint { addresses, names, ports: BTreeSet::new() },
+                    },
+                )
             }));
         }
         host.update(&remote);
@@ -203,7 +209,7 @@ pub(crate) fn remote(endpoints: &[(&str, &[&str])]) -> RemoteNetwork {
         network.vteps.insert(vtep);
         if let Some(first) = addresses.first() {
             let addresses = addresses.iter().copied().collect();
-            let endpoint = RemoteEndpoint { vtep, addresses, names: Vec::new(), ports: BTreeSet::new() };
+            let endpoint = RemoteEndpoint { vtep, endpoint: Endpoint { addresses, ..Endpoint::default() } };
             network.endpoints.insert(mac_of(*first), endpoint);
         }
     }

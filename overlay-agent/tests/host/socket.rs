@@ -6,11 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::thread;
 
-use overlay_agent::cluster::Problem;
+use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::{Problem, Request, Response};
 use overlay_agent::metrics;
 use overlay_agent::networks::{self, Definition};
-use overlay_agent::socket::{Request, Response, Server};
-use overlay_agent::status::{Encryption, Endpoint, Host, Network, Status};
+use overlay_agent::socket::Server;
 use serde_json::{Value, json};
 
 use crate::block_on;
@@ -38,8 +38,11 @@ fn a_check_is_answered_by_the_layout_or_an_error() {
         let first = server.next().await;
         let Request::Check(check) = &first.request else { panic!("{first:?}") };
         assert_eq!((check.vni, check.definition.name.as_str(), check.definition.mtu), (94, "web", 1450));
-        assert_eq!((check.local.to_string(), check.parts[0].to_string()), ("192.0.2.7".into(), "10.94.7.0/24".into()));
-        first.respond(Response::Accepted { firewall_layout: 2, host_parts: None });
+        assert_eq!(
+            (check.local.to_string(), check.host_subnets[0].to_string()),
+            ("192.0.2.7".into(), "10.94.7.0/24".into())
+        );
+        first.respond(Response::Accepted { firewall_layout: 2, host_subnets: None });
         let error = Problem { vni: Some(94), host: None, msg: "other MTU".into(), details: "set mtu to 1400".into() };
         server.next().await.respond(Response::Refused { error });
         let [accepted, refused] = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
@@ -99,6 +102,7 @@ fn status() -> Status {
         encrypted: false,
     };
     Status {
+        version: Some("0.2.0".into()),
         firewall_layout: 2,
         hosts: vec![Host {
             name: "two".into(),
@@ -159,7 +163,7 @@ fn the_status_has_the_keys_that_cnm_reads() {
                 ],
             }],
             "problems": [],
-            "sentBytes": 0,
+            "version": "0.2.0", "sentBytes": 0,
             "receivedBytes": 0,
             "refusedDatagrams": {"WrongKey": 3},
         });

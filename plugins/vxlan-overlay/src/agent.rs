@@ -1,189 +1,165 @@
-//! Asks `overlay-agent` whether the other hosts define the network in the same way, and which part of its subnets this host has.
+//! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host has.
 
-use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
-use model::{Context, FIREWALL_LAYOUT, Link, LinkKind, Mac, OVERLAY_AGENT_FOLDER, Vxlan, preferred_part};
+use model::{Context, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Vxlan};
 
-use crate::subnet::HostSubnets;
-
-/// What `overlay-agent` answers.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
-    pub(crate) agent: Agent,
-    /// `None`: the host's address selects its part, because the agent is of a version that assigns none, or nothing is divided.
-    pub(crate) parts: Option<HostParts>,
-}
-
-/// What the firewall can expect of the agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Agent {
-    /// It writes the hosts of the overlay when it finds them, or when it is started.
-    Current,
-    /// It runs since before an upgrade, and writes the hosts to the sets of an older layout.
-    Older,
-}
-
-/// This host's parts of the network's subnets.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct HostParts {
-    pub(crate) parts: Vec<IpNet>,
-    /// The address of this host in each subnet.
-    pub(crate) gateways: Vec<IpAddr>,
-    /// The MAC address of the gateways.
-    pub(crate) gateway_mac: Option<Mac>,
-    /// The addresses in the parts that containers on other hosts have.
-    pub(crate) used: Vec<IpAddr>,
-}
-
-/// Checks the network's definition, and asks for this host's parts of the subnets, before a container gets an address.
-///
-/// ADD also works without the agent, if this host has its parts already: containers of this host reach each other, and the other hosts
-/// learn about them when the agent is started.
-pub(crate) fn check_definition(
-    request: &Request,
-    context: &Context<'_>,
-    vxlan: &Vxlan,
-    mtu: u32,
-    encrypted: bool,
-    subnets: Option<&HostSubnets>,
-    ingress: bool,
-) -> Result<Answer, Error> {
-    let list = |nets: Option<&Vec<IpNet>>| {
-        Json::Array(nets.into_iter().flatten().map(|net| Json::String(net.to_string())).collect())
-    };
-    let divided = subnets.map_or(&[][..], |subnets| &subnets.divided);
-    let prefixes = divided.iter().map(|(subnet, prefix)| (subnet.to_string(), u64::from(*prefix).into()));
-    let requested = if request.command == Command::Add { request.requested_addresses()? } else { Vec::new() };
-    let requested = requested.iter().map(|address| Json::String(address.to_string()));
-    let mut definition = object([
-        ("name", request.network.as_str().into()),
-        ("vni", u64::from(vxlan.vni).into()),
-        ("port", u64::from(vxlan.port).into()),
-        ("mtu", u64::from(mtu).into()),
-        ("subnets", list(subnets.map(|one| &one.subnets))),
-        ("local", vxlan.local.to_string().into()),
-        ("parts", list(subnets.map(|one| &one.parts))),
-        ("hostPrefixes", Json::Object(prefixes.collect())),
-        ("requested", Json::Array(requested.collect())),
-        ("claim", Json::Bool(request.command == Command::Add)),
-    ]);
-    for (key, _) in [("encrypted", encrypted), ("ingress", ingress)].into_iter().filter(|(_, is_set)| *is_set) {
-        definition.set(key, Json::Bool(true));
-    }
-    let response = (context.overlay_agent)(&object([("check", definition)]).to_string());
-    let response = response
-        .map_err(|error| error.to_string())
-        .and_then(|text| Json::parse(text.as_bytes()).map_err(|error| format!("its response is invalid: {error}")));
-    match response {
-        Ok(response) => {
-            let response = Node::root(&response);
-            if let Some(error) = parse_error(&response) {
-                return Err(error);
-            }
-            let layout = response.number("firewallLayout", 0..=u32::MAX).ok().flatten();
-            let agent = if layout >= Some(FIREWALL_LAYOUT) { Agent::Current } else { Agent::Older };
-            Ok(Answer { agent, parts: parse_parts(&response)? })
-        }
-        Err(why) => {
-            let parts = if divided.is_empty() { None } else { read_parts(request, context, vxlan, divided)? };
-            report_missing_agent(request, &why)?;
-            Ok(Answer { agent: Agent::Current, parts })
-        }
-    }
-}
-
-/// Parses the error in a response of the agent. `None` if it has none.
-fn parse_error(response: &Node<'_>) -> Option<Error> {
-    let error = response.object("error").ok()??;
-    let text = |key: &str| error.text(key).ok().flatten().unwrap_or_default();
-    Some(Error::config(text("msg")).with_details(text("details")))
-}
-
-/// Parses this host's parts in a response of the agent, or in the file that it has saved.
-fn parse_parts(response: &Node<'_>) -> Result<Option<HostParts>, Error> {
-    let Some(host) = response.object("hostParts")? else { return Ok(None) };
-    let addresses = |key| host.list(key)?.iter().map(Node::as_ip).collect::<Result<Vec<IpAddr>, _>>();
-    Ok(Some(HostParts {
-        parts: host.list("parts")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?,
-        gateways: addresses("gateways")?,
-        gateway_mac: host.text("gatewayMac")?.and_then(|text| text.parse().ok()),
-        used: addresses("used")?,
-    }))
-}
-
-/// Reads the parts that the agent has saved, because it does not run. `None`: the host's address selects its part, because no agent
-/// that claims parts has ever run on this host, or none ran when its first container was connected.
-///
-/// # Errors
-/// If this host has no part of the network yet, or got it so long ago that another host may have it.
-fn read_parts(
-    request: &Request,
-    context: &Context<'_>,
-    vxlan: &Vxlan,
-    divided: &[(IpNet, u8)],
-) -> Result<Option<HostParts>, Error> {
-    let vni = vxlan.vni;
-    let folder = Path::new(OVERLAY_AGENT_FOLDER);
-    if let Ok(text) = (context.read_file)(&folder.join(format!("{vni}.json"))) {
-        let invalid = |error: Error| error.context(format!("{}/{vni}.json", folder.display()));
-        let json = Json::parse(text.as_bytes()).map_err(invalid)?;
-        let saved = Node::root(&json);
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let is_valid = saved.number("expires", 0..=u64::MAX).map_err(invalid)? > Some(now);
-        if let Some(host) = parse_parts(&saved).map_err(invalid)?.filter(|_| is_valid)
-            && divided.iter().all(|(subnet, _)| host.parts.iter().any(|part| subnet.contains(part)))
-        {
-            return Ok(Some(host));
-        }
-    } else if has_preferred_parts(context, vxlan, divided) {
-        return Ok(None);
-    }
-    let code = match request.command {
-        Command::Add => Code::TryAgain,
-        Command::Status => Code::NotAvailable,
-        Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
-    };
-    if (context.read_file)(&folder.join("id")).is_err() {
-        return Ok(None);
-    }
-    let subnets: Vec<String> = divided.iter().map(|(subnet, _)| subnet.to_string()).collect();
-    let msg = format!(
-        "overlay-agent does not run, and this host has no part of {} to assign addresses from",
-        subnets.join(" and ")
-    );
-    Err(Error::new(code, msg).with_details(ADVICE))
-}
-
-/// Whether this host has the network already, with an address in each part that its own address selects. Then these parts belong to it in
-/// the cluster, too.
-fn has_preferred_parts(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
-    let links = context.host.links().unwrap_or_default();
-    let is_device = |link: &&Link| matches!(link.kind, LinkKind::Vxlan(other) if other.vni == vxlan.vni);
-    let bridge = links.iter().find(is_device).map(|device| device.master);
-    let addresses = bridge.and_then(|bridge| context.host.addresses(bridge).ok()).unwrap_or_default();
-    let has_part = |(subnet, prefix): &(IpNet, u8)| {
-        let part = preferred_part(*subnet, *prefix, vxlan.local);
-        addresses.iter().any(|address| part.contains(&address.addr()))
-    };
-    divided.iter().all(has_part)
-}
+use crate::subnet::{HostSubnets, Subnets};
+use crate::upgrade;
 
 const ADVICE: &str = "start it with: systemctl start overlay-agent; or list the hosts in peers";
 
+/// The network, as the configuration of this host defines it.
+pub(crate) struct Check<'a> {
+    pub(crate) vxlan: &'a Vxlan,
+    pub(crate) mtu: u32,
+    pub(crate) encrypted: bool,
+    pub(crate) ingress: bool,
+    pub(crate) subnets: Option<&'a Subnets>,
+}
+
+/// What `overlay-agent` responds.
+pub(crate) struct Response {
+    /// See [`upgrade::has_previous_layout`].
+    pub(crate) has_previous_layout: bool,
+    /// `None`: the host's address selects them, because the agent is 1d1cf5d or has never run, or nothing is divided.
+    pub(crate) host_subnets: Option<HostSubnets>,
+}
+
+impl Check<'_> {
+    /// Lets the agent check the network, and asks for the host subnets, before a container gets an address.
+    ///
+    /// ADD also works without the agent, if this host has its host subnets already: containers of this host reach each
+    /// other, and the other hosts learn about them when the agent is started.
+    pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
+        let response = (context.overlay_agent)(&self.to_json(request)?.to_string())
+            .map_err(|error| error.to_string())
+            .and_then(|line| Json::parse(line.as_bytes()).map_err(|error| format!("its response is invalid: {error}")));
+        let response = match &response {
+            Ok(response) => Node::root(response),
+            Err(reason) => {
+                let host_subnets = self.read_saved(request, context)?;
+                report_missing_agent(request, reason)?;
+                return Ok(Response { has_previous_layout: false, host_subnets });
+            }
+        };
+
+        if let Ok(Some(error)) = response.object("error") {
+            let [msg, details] = ["msg", "details"].map(|key| error.text(key).ok().flatten().unwrap_or_default());
+            return Err(Error::config(msg).with_details(details));
+        }
+        let has_previous_layout = upgrade::has_previous_layout(&response);
+        Ok(Response { has_previous_layout, host_subnets: parse_host_subnets(&response)? })
+    }
+
+    fn divided(&self) -> &[(IpNet, u8)] {
+        self.subnets.map_or(&[], |subnets| &subnets.divided)
+    }
+
+    /// The JSON of `agent_protocol::Request::Check`.
+    fn to_json(&self, request: &Request) -> Result<Json, Error> {
+        let prefixes = self.divided().iter().map(|(subnet, prefix)| (subnet.to_string(), u64::from(*prefix).into()));
+        let requested = if request.command == Command::Add { request.requested_addresses()? } else { Vec::new() };
+        let mut check = object([
+            ("name", request.network.as_str().into()),
+            ("vni", u64::from(self.vxlan.vni).into()),
+            ("port", u64::from(self.vxlan.port).into()),
+            ("mtu", u64::from(self.mtu).into()),
+            ("subnets", strings(self.subnets.map_or(&[], |subnets| &subnets.network))),
+            ("local", self.vxlan.local.to_string().into()),
+            ("parts", strings(self.subnets.map_or(&[], |subnets| &subnets.host))),
+            ("hostPrefixes", Json::Object(prefixes.collect())),
+            ("requested", strings(&requested)),
+            ("claim", Json::Bool(request.command == Command::Add)),
+        ]);
+
+        for (key, is_set) in [("encrypted", self.encrypted), ("ingress", self.ingress)] {
+            if is_set {
+                check.set(key, Json::Bool(true));
+            }
+        }
+        Ok(object([("check", check)]))
+    }
+
+    /// Reads the host subnets that the agent has saved, because it does not run. `None`: the host's address selects them.
+    ///
+    /// # Errors
+    /// If this host has no host subnet yet, or got it so long ago that another host may have it.
+    fn read_saved(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
+        let divided = self.divided();
+        if divided.is_empty() {
+            return Ok(None);
+        }
+
+        if let Some((path, content)) = read_state_file(context, &format!("{}.json", self.vxlan.vni)) {
+            if let Some(saved) = parse_saved(&content).map_err(|error| error.context(path.display().to_string()))?
+                && divided
+                    .iter()
+                    .all(|(subnet, _)| saved.subnets.iter().any(|host_subnet| subnet.contains(host_subnet)))
+            {
+                return Ok(Some(saved));
+            }
+        } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
+            return Ok(None);
+        }
+
+        let code = match request.command {
+            Command::Add => Code::TryAgain,
+            Command::Status => Code::NotAvailable,
+            Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
+        };
+        // No agent that claims host subnets has ever run on this host.
+        if read_state_file(context, "id").is_none() {
+            return Ok(None);
+        }
+        let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
+        let msg =
+            format!("overlay-agent does not run, and this host has no part of {subnets} to assign addresses from");
+        Err(Error::new(code, msg).with_details(ADVICE))
+    }
+}
+
+/// Reads the newest version of a file that the agent has saved. Returns its path and its content.
+fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String)> {
+    [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER].into_iter().find_map(|directory| {
+        let path = Path::new(directory).join(name);
+        (context.read_file)(&path).ok().map(|content| (path, content))
+    })
+}
+
+/// Parses the file of a network. `None` if it has no host subnets, or their claim has expired.
+fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
+    let json = Json::parse(content.as_bytes())?;
+    let saved = Node::root(&json);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let is_valid = saved.number("expires", 0..=u64::MAX)? > Some(now);
+    Ok(parse_host_subnets(&saved)?.filter(|_| is_valid))
+}
+
+/// Parses the host subnets in a response of the agent, or in the file that it has saved.
+fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error> {
+    let Some(host) = response.object("hostParts")? else { return Ok(None) };
+    Ok(Some(HostSubnets {
+        subnets: host.list("parts")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?,
+        gateways: host.list("gateways")?.iter().map(Node::as_ip).collect::<Result<_, _>>()?,
+        gateway_mac: host.text("gatewayMac")?.and_then(|mac| mac.parse().ok()),
+        used: host.list("used")?.iter().map(Node::as_ip).collect::<Result<_, _>>()?,
+    }))
+}
+
 /// Reports that the agent does not answer: as an error to `cnm status`, or as a warning of ADD in the runtime's log.
-fn report_missing_agent(request: &Request, why: &str) -> Result<(), Error> {
+fn report_missing_agent(request: &Request, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {
-            let msg = format!("overlay-agent does not answer: {why}");
+            let msg = format!("overlay-agent does not answer: {reason}");
             Err(Error::new(Code::LimitedConnectivity, msg).with_details(ADVICE))
         }
         Command::Add => {
-            eprintln!("overlay-agent does not answer ({why}): other hosts do not see this container yet; {ADVICE}");
+            eprintln!("overlay-agent does not answer ({reason}): other hosts do not see this container yet; {ADVICE}");
             Ok(())
         }
         Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),
@@ -192,4 +168,8 @@ fn report_missing_agent(request: &Request, why: &str) -> Result<(), Error> {
 
 fn object<const N: usize>(members: [(&str, Json); N]) -> Json {
     Json::Object(members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+}
+
+fn strings(values: &[impl ToString]) -> Json {
+    Json::Array(values.iter().map(|value| Json::String(value.to_string())).collect())
 }

@@ -8,9 +8,9 @@ use cni::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::{Context, ControlPlane, Mac, Route, Vxlan};
 
-use crate::agent::{self, Agent};
+use crate::agent::Check;
 use crate::peers::Peers;
-use crate::subnet::{Division, HostSubnets};
+use crate::subnet::{Division, Subnets};
 use crate::underlay::{Underlay, UnderlayConf};
 
 /// The UDP port that IANA has assigned to VXLAN.
@@ -37,15 +37,15 @@ pub struct Overlay {
     /// The container's name, if the runtime has passed one.
     pub(crate) container_name: Option<String>,
     /// The subnets, and the value of `ipam` for host-local. `None` if the IPAM plugin gets the configuration as it is.
-    pub(crate) subnets: Option<HostSubnets>,
+    pub(crate) subnets: Option<Subnets>,
     /// The MAC address that `overlay-agent` has chosen for this host's gateway.
-    agents_gateway_mac: Option<Mac>,
+    claimed_gateway_mac: Option<Mac>,
     /// Ports of containers are published on every host.
     pub(crate) ingress: bool,
 }
 
 /// Checks that the other keys allow `ingress`. The last ones are whether the host is a gateway, and its subnets.
-fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Option<&HostSubnets>) -> Result<(), Error> {
+fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Option<&Subnets>) -> Result<(), Error> {
     // Another IPAM plugin than host-local may divide the subnet itself.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
@@ -61,6 +61,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Opti
     } else {
         None
     };
+
     match conflict {
         Some((key, why)) => {
             Err(conf.key_error("ingress", format!("cannot be used together with {key}")).with_details(why))
@@ -76,13 +77,14 @@ impl Overlay {
         let vni =
             vni.ok_or_else(|| conf.missing("vni", "expected the VXLAN network identifier, the same on all hosts"))?;
         let mut bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
-        // Containers of an earlier version may not have it, so CHECK does not demand it.
+        // Containers that 1d1cf5d or 6580995 has connected may not have it, so CHECK does not demand it.
         if request.command == Command::Add && conf.optional_flag("hairpinMode")?.is_none() {
             bridge = bridge.with_hairpin();
         }
         if is_deleting(request.command) {
             return Ok(Self::for_removal(request, vni, bridge));
         }
+
         let port = conf.number("port", 1..=u16::MAX)?.unwrap_or(DEFAULT_PORT);
         for key in ["vlan", "vlanTrunk", "promiscMode"] {
             if conf.get(key)?.is_some_and(|node| !node.is_null()) {
@@ -93,6 +95,7 @@ impl Overlay {
                 .with_details("an overlay has no VLANs; use another vni instead"));
             }
         }
+
         let underlay_conf = UnderlayConf::parse(&conf)?;
         let mut peers = Peers::parse(request)?;
         let underlay = underlay_conf.resolve(request, context.host, &mut peers)?;
@@ -101,40 +104,32 @@ impl Overlay {
         let bridge = bridge.with_mtu(Some(mtu)).with_other_hosts(other_hosts);
         let Underlay { local, device, local_device, interfaces, vpn_subnets, .. } = underlay;
         let vxlan = Vxlan { vni, port, local, group: peers.group(), underlay: device, learning: peers.learns() };
+
         let division = Division {
             local,
-            others: &peers.hosts(),
+            peers: &peers.hosts(),
             by_default: peers.control_plane().is_some(),
             is_gateway: bridge.is_gateway(),
-            own: None,
+            claimed: None,
         };
         let mut subnets = division.apply(request)?;
         let ingress = conf.flag("ingress")?;
         if ingress {
             check_ingress(&conf, &peers, bridge.is_gateway(), subnets.as_ref())?;
         }
-        let mut agents_gateway_mac = None;
+
+        let mut claimed_gateway_mac = None;
         let sender_devices = match peers.control_plane() {
             Some(ControlPlane::OverlayAgent) => {
-                let answer = agent::check_definition(
-                    request,
-                    context,
-                    &vxlan,
-                    mtu,
-                    underlay_conf.encrypted,
-                    subnets.as_ref(),
-                    ingress,
-                )?;
-                if let Some(own) = &answer.parts {
-                    subnets = Division { own: Some(own), ..division }.apply(request)?;
-                    agents_gateway_mac = own.gateway_mac;
+                let encrypted = underlay_conf.encrypted;
+                let check = Check { vxlan: &vxlan, mtu, encrypted, ingress, subnets: subnets.as_ref() };
+                let response = check.ask(request, context)?;
+                if let Some(claimed) = &response.host_subnets {
+                    subnets = Division { claimed: Some(claimed), ..division }.apply(request)?;
+                    claimed_gateway_mac = claimed.gateway_mac;
                 }
-                match answer.agent {
-                    // The firewall compares the interface, which is faster than the look-up of the route to the sender.
-                    Agent::Current if underlay_conf.encrypted => interfaces,
-                    Agent::Current => Vec::new(),
-                    Agent::Older => interfaces,
-                }
+                // The firewall compares the interface, which is faster than the look-up of the route to the sender.
+                if encrypted || response.has_previous_layout { interfaces } else { Vec::new() }
             }
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
                 let what = "expected the interface by which packets of the other hosts arrive";
@@ -143,6 +138,7 @@ impl Overlay {
             Some(ControlPlane::Evpn) => interfaces,
             None => Vec::new(),
         };
+
         Ok(Self {
             bridge,
             vxlan,
@@ -153,7 +149,7 @@ impl Overlay {
             last_resorts: vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet)).collect(),
             container_name: container_name(request)?,
             subnets,
-            agents_gateway_mac,
+            claimed_gateway_mac,
             ingress,
         })
     }
@@ -175,7 +171,7 @@ impl Overlay {
             last_resorts: Vec::new(),
             container_name: None,
             subnets: None,
-            agents_gateway_mac: None,
+            claimed_gateway_mac: None,
             ingress: request.conf().flag("ingress").unwrap_or_default(),
         }
     }
@@ -198,7 +194,7 @@ impl Overlay {
                 IpAddr::V4(address) => address.to_bits(),
                 IpAddr::V6(address) => address.to_bits() as u32,
             };
-            return self.agents_gateway_mac.unwrap_or(Mac::of_gateway(last_bytes));
+            return self.claimed_gateway_mac.unwrap_or(Mac::of_gateway(last_bytes));
         }
         let [_, high, middle, low] = self.vxlan.vni.to_be_bytes();
         Mac([0x02, b'v', b'x', high, middle, low])
@@ -217,6 +213,7 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
                 ))
         });
     };
+
     let max = underlay_mtu.saturating_sub(overhead);
     match requested {
         Some(requested) if requested > max => Err(conf.invalid_value(

@@ -10,6 +10,7 @@ mod conf;
 mod peers;
 mod subnet;
 mod underlay;
+mod upgrade;
 
 use bridge::Bridge;
 use cni::json::Json;
@@ -36,7 +37,7 @@ const OWN_KEYS: [&str; 12] = [
     "ingress",
 ];
 
-/// Those of `bridge`, then the own ones.
+/// Those of `bridge`, then those of the overlay.
 const KEYS: [&str; Bridge::KEYS.len() + OWN_KEYS.len()] = {
     let mut keys = [""; Bridge::KEYS.len() + OWN_KEYS.len()];
     let mut at = 0;
@@ -61,13 +62,13 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
   peers            instead of controlPlane: IP addresses of all hosts, including this one
   group            instead of controlPlane: a multicast group. underlay must be an interface
   fdb, neighbours  instead of controlPlane: all containers, as [{\"mac\", \"vtep\"}] and [{\"ip\", \"mac\"}]. Nothing is flooded
-  ipam.hostPrefix  with host-local: prefix length of the part of the subnet that each host assigns. With overlay-agent, each
-                   host claims a free part; otherwise the last bits of its address select it. Default with a control plane:
-                   24 for a /16 subnet; otherwise no parts
+  ipam.hostPrefix  with host-local: prefix length of the host subnet from which each host assigns. With overlay-agent, each
+                   host claims a free one; otherwise the last bits of its address select it. Default with a control plane:
+                   24 for a /16 subnet; otherwise no host subnets
   ingress          true: ports that containers publish answer on every host that takes part in the network. The entry of
                    portmap needs this key, too
   mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)
-With isGateway, each host is the gateway of its containers, with the first address of its part of the subnet. The bridge and
+With isGateway, each host is the gateway of its containers, with the first address of its host subnet. The bridge and
 the VXLAN device are deleted with the last container.";
     const KEYS: &'static [&'static str] = &KEYS;
 
@@ -96,6 +97,7 @@ the VXLAN device are deleted with the last container.";
                 }
             }
         }
+
         let vxlan = LinkSpec {
             mtu: self.bridge.mtu(),
             master: Some(self.bridge.device().to_owned()),
@@ -111,6 +113,7 @@ the VXLAN device are deleted with the last container.";
             ..PortFlags::default()
         };
         network.resources.extend([SharedResource::Link(vxlan), SharedResource::Port { link: name.clone(), flags }]);
+
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
@@ -119,6 +122,7 @@ the VXLAN device are deleted with the last container.";
                 SharedResource::Neighbours { link: self.bridge.device().to_owned(), entries: self.peers.neighbours() },
             ]);
         }
+
         network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
         // The VXLAN device is brought up last. If it is up, another process has finished configuring it.
         network.resources.push(SharedResource::Up { link: name });
@@ -131,9 +135,11 @@ the VXLAN device are deleted with the last container.";
         if self.peers.control_plane() == Some(ControlPlane::OverlayAgent) {
             disable_learning(&mut endpoint.resources, &owner.host_link());
         }
+
         let device = self.bridge.device().to_owned();
         // Without this rule the host would route packets from one overlay to another.
         endpoint.resources.push(Resource::Firewall(Intent::SeparateOverlays { device }));
+
         let Vxlan { port, vni, group, .. } = self.vxlan;
         let from = match (&self.underlay, self.peers.control_plane()) {
             (Some(device), _) if group.is_some() => VxlanSenders::Device(device.clone()),
@@ -155,6 +161,7 @@ the VXLAN device are deleted with the last container.";
                 addresses: join.result.ips.iter().map(|ip| ip.address.addr()).collect(),
             }));
         }
+
         if self.ingress {
             let families = Family::BOTH
                 .into_iter()
@@ -167,8 +174,8 @@ the VXLAN device are deleted with the last container.";
 
     fn needs(&self) -> Vec<Need> {
         let parent = self.underlay.clone().map(Need::Parent);
-        let own = [Need::NotDown(self.device()), Need::Firewall(Backend::Nftables)];
-        parent.into_iter().chain(own).chain(self.bridge.needs()).collect()
+        let overlay = [Need::NotDown(self.device()), Need::Firewall(Backend::Nftables)];
+        parent.into_iter().chain(overlay).chain(self.bridge.needs()).collect()
     }
 }
 

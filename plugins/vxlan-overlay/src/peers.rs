@@ -21,7 +21,7 @@ pub(crate) enum Peers {
         /// The IP and MAC addresses of the containers.
         neighbours: Vec<Neighbour>,
     },
-    /// Another program writes the entries for containers on other hosts. The bridge answers ARP and neighbour discovery for
+    /// A daemon writes the entries for containers on other hosts. The bridge answers ARP and neighbour discovery for
     /// them itself; broadcasts and multicasts are sent to all hosts.
     ControlPlane(ControlPlane),
 }
@@ -32,13 +32,13 @@ impl Peers {
     /// plane.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
-        let is_set = |key: &str| conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()));
         let control_plane = parse_control_plane(&conf)?;
         let (group, fdb) = (conf.ip("group")?, parse_fdb(&conf)?);
         let peers = conf.list("peers")?;
         let hosts = peers.iter().map(|peer| check_vtep(peer, peer.as_ip()?)).collect::<Result<Vec<_>, _>>()?;
         let neighbours = parse_neighbours(&conf, &fdb)?;
-        let is_static = is_set("fdb") || is_set("neighbours");
+
+        let is_static = is_set(&conf, "fdb") || is_set(&conf, "neighbours");
         let given = [
             ("controlPlane", control_plane.is_some()),
             ("group", group.is_some()),
@@ -51,14 +51,15 @@ impl Peers {
                 .key_error(first, format!("cannot be used together with {second}"))
                 .with_details("each of them says how hosts find each other; remove one of the keys"));
         }
+
         match (group, control_plane) {
             (Some(group), _) if !group.is_multicast() => {
                 Err(conf.invalid_value("group", "expected a multicast address (224.0.0.0/4 or ff00::/8)"))
             }
             (Some(group), _) => Ok(Self::Group(group)),
-            (None, Some(program)) => Ok(Self::ControlPlane(program)),
+            (None, Some(daemon)) => Ok(Self::ControlPlane(daemon)),
             (None, None) if is_static => Ok(Self::Static { fdb, neighbours }),
-            (None, None) if is_set("peers") => Ok(Self::Flood(hosts)),
+            (None, None) if is_set(&conf, "peers") => Ok(Self::Flood(hosts)),
             (None, None) => Ok(Self::ControlPlane(ControlPlane::OverlayAgent)),
         }
     }
@@ -92,14 +93,14 @@ impl Peers {
         }
     }
 
-    /// The program that tells the hosts where containers are, if there is one.
+    /// The daemon that advertises where containers are, if there is one.
     pub(crate) const fn control_plane(&self) -> Option<ControlPlane> {
-        if let Self::ControlPlane(program) = self { Some(*program) } else { None }
+        if let Self::ControlPlane(daemon) = self { Some(*daemon) } else { None }
     }
 
     /// Removes this host from the list, so that all hosts can have the same configuration.
     ///
-    /// `is_local` tells whether an address belongs to this host.
+    /// `is_local` says whether an address belongs to this host.
     pub(crate) fn remove_this_host(&mut self, is_local: impl Fn(IpAddr) -> bool) {
         match self {
             Self::Flood(hosts) => hosts.retain(|host| !is_local(*host)),
@@ -131,6 +132,11 @@ impl Peers {
     pub(crate) fn neighbours(&self) -> Vec<Neighbour> {
         if let Self::Static { neighbours, .. } = self { neighbours.clone() } else { Vec::new() }
     }
+}
+
+/// Whether a key has a value other than `null`.
+pub(crate) fn is_set(conf: &Node<'_>, key: &str) -> bool {
+    conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()))
 }
 
 /// Checks that `address`, the value of `node`, can be the address of another host.

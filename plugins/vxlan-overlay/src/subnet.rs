@@ -1,6 +1,6 @@
 //! Divides the subnets of an overlay between its hosts, so that all hosts can have the same configuration.
 //!
-//! `overlay-agent` knows which part a host has. Without it, the last bits of the host's tunnel address select the part
+//! `overlay-agent` knows which host subnets a host has. Without it, the last bits of the host's tunnel address select one
 //! ([`model::preferred_part`]).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,22 +9,31 @@ use cni::json::{Json, Node};
 use cni::{Error, Request};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
-use model::{default_host_prefix, preferred_part};
-
-use crate::agent::HostParts;
+use model::{Mac, default_host_prefix, preferred_part};
 
 /// The keys of `ipam` that describe a range.
 const RANGE_KEYS: [&str; 5] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix"];
 
-/// The subnets of the network, and the parts from which this host assigns addresses.
-#[derive(Debug, Clone, PartialEq)]
+/// The host subnets that `overlay-agent` has claimed for this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HostSubnets {
-    /// The subnets of the network.
     pub(crate) subnets: Vec<IpNet>,
-    /// The addresses that this host assigns: its parts of them, or the configured ranges. Without a control plane, a subnet that is
+    /// The address of this host in each subnet of the network.
+    pub(crate) gateways: Vec<IpAddr>,
+    pub(crate) gateway_mac: Option<Mac>,
+    /// The addresses in the host subnets that containers on other hosts have.
+    pub(crate) used: Vec<IpAddr>,
+}
+
+/// The subnets of the network, and those from which this host assigns addresses.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Subnets {
+    /// The subnets of the network.
+    pub(crate) network: Vec<IpNet>,
+    /// The addresses that this host assigns: its host subnets, or the configured ranges. Without a control plane, a subnet that is
     /// not divided has none.
-    pub(crate) parts: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the parts.
+    pub(crate) host: Vec<IpNet>,
+    /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
     pub(crate) divided: Vec<(IpNet, u8)>,
     /// The value of `ipam` for host-local.
     pub(crate) ipam: Json,
@@ -36,102 +45,112 @@ pub(crate) struct Division<'a> {
     /// Tunnel address of this host.
     pub(crate) local: IpAddr,
     /// Tunnel addresses of the other hosts, as far as the configuration has them.
-    pub(crate) others: &'a [IpAddr],
+    pub(crate) peers: &'a [IpAddr],
     /// Whether to divide subnets without `hostPrefix`, too.
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// This host's parts. `None`: its tunnel address selects them.
-    pub(crate) own: Option<&'a HostParts>,
+    /// The host subnets. `None`: its tunnel address selects them.
+    pub(crate) claimed: Option<&'a HostSubnets>,
 }
 
 impl Division<'_> {
     /// Divides the subnets in the configuration of host-local. `None` if nothing is to be divided, or another IPAM plugin
     /// assigns the addresses.
-    pub(crate) fn apply(&self, request: &Request) -> Result<Option<HostSubnets>, Error> {
+    pub(crate) fn apply(&self, request: &Request) -> Result<Option<Subnets>, Error> {
         let Some(ipam) = request.ipam()? else { return Ok(None) };
         if !matches!(ipam.text("type")?, Some("host-local" | "host-local-ipam")) {
             return Ok(None);
         }
-        let mut found =
-            HostSubnets { subnets: Vec::new(), parts: Vec::new(), divided: Vec::new(), ipam: ipam.value().clone() };
+
+        let mut subnets =
+            Subnets { network: Vec::new(), host: Vec::new(), divided: Vec::new(), ipam: ipam.value().clone() };
         let mut sets = Vec::new();
         if ipam.cidr("subnet")?.is_some() {
-            sets.push(Json::Array(self.ranges(&ipam, &mut found)?));
+            sets.push(Json::Array(self.ranges(&ipam, &mut subnets)?));
         }
         for set in ipam.list("ranges")? {
             let ranges = set.as_list()?;
-            let ranges = ranges.iter().map(|range| self.ranges(range, &mut found));
+            let ranges = ranges.iter().map(|range| self.ranges(range, &mut subnets));
             sets.push(Json::Array(ranges.collect::<Result<Vec<_>, _>>()?.concat()));
         }
-        if found.parts.is_empty() && !self.by_default {
+
+        if subnets.host.is_empty() && !self.by_default {
             return Ok(None);
         }
         for key in RANGE_KEYS {
-            found.ipam.remove(key);
+            subnets.ipam.remove(key);
         }
-        found.ipam.set("ranges", Json::Array(sets));
-        Ok(Some(found))
+        subnets.ipam.set("ranges", Json::Array(sets));
+        Ok(Some(subnets))
     }
 
     /// Returns the ranges of this host for a range of the configuration.
     ///
-    /// They have the subnet of the whole network. So a container can request an address in the part of another host, and keeps its
+    /// They have the subnet of the whole network. So a container can request an address in the host subnet of another host, and keeps its
     /// address when it moves here.
-    fn ranges(&self, range: &Node<'_>, found: &mut HostSubnets) -> Result<Vec<Json>, Error> {
+    fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
-        found.subnets.push(subnet.trunc());
+        subnets.network.push(subnet.trunc());
         let (start, end, gateway) = (range.ip("rangeStart")?, range.ip("rangeEnd")?, range.ip("gateway")?);
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
+
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
             let own_gateway = start.filter(|_| self.by_default && self.is_gateway);
             if self.by_default {
                 // Another host may have the same range, because `cnm network create --ip-range` was run on both.
                 let (first, last) = (start.unwrap_or(subnet.network()), end.unwrap_or(subnet.broadcast()));
-                found.parts.extend(subnets_of_range(first, last));
+                subnets.host.extend(subnets_of_range(first, last));
             }
             return Ok(vec![range_conf(subnet, start, end, gateway.or(own_gateway))]);
         }
+
         let subnet = subnet.trunc();
         let prefix = check_host_prefix(range, subnet, prefix)?;
-        found.divided.push((subnet, prefix));
-        let own = self.own.into_iter().flat_map(|own| &own.parts).copied().filter(|part| subnet.contains(part));
-        let mut parts: Vec<IpNet> = own.collect();
-        if parts.is_empty() {
-            parts.push(self.preferred_part(subnet, prefix)?);
+        subnets.divided.push((subnet, prefix));
+        let claimed = self
+            .claimed
+            .into_iter()
+            .flat_map(|claimed| &claimed.subnets)
+            .copied()
+            .filter(|host_subnet| subnet.contains(host_subnet));
+        let mut host_subnets: Vec<IpNet> = claimed.collect();
+        if host_subnets.is_empty() {
+            host_subnets.push(self.select_host_subnet(subnet, prefix)?);
         }
+
         let own_gateway =
-            self.own.and_then(|own| own.gateways.iter().copied().find(|address| subnet.contains(address)));
-        let own_gateway = own_gateway.or_else(|| first_address(parts[0])).filter(|_| self.is_gateway);
-        let used = self.own.map_or(&[][..], |own| &own.used);
-        let ranges = parts.iter().flat_map(|part| free_ranges(*part, used));
+            self.claimed.and_then(|claimed| claimed.gateways.iter().copied().find(|address| subnet.contains(address)));
+        let own_gateway = own_gateway.or_else(|| first_address(host_subnets[0])).filter(|_| self.is_gateway);
+        let used = self.claimed.map_or(&[][..], |claimed| &claimed.used);
+        let ranges = host_subnets.iter().flat_map(|host_subnet| free_ranges(*host_subnet, used));
         let ranges = ranges.map(|(first, last)| range_conf(subnet, Some(first), Some(last), gateway.or(own_gateway)));
         let ranges = ranges.collect();
-        found.parts.extend(parts);
+        subnets.host.extend(host_subnets);
         Ok(ranges)
     }
 
-    /// Returns the part of a subnet that the tunnel address selects.
+    /// Returns the host subnet that the tunnel address selects.
     ///
     /// # Errors
-    /// If another host has the same part.
-    fn preferred_part(&self, subnet: IpNet, prefix: u8) -> Result<IpNet, Error> {
-        let part = preferred_part(subnet, prefix, self.local);
-        match self.others.iter().find(|other| preferred_part(subnet, prefix, **other) == part) {
-            Some(other) => Err(Error::config(format!(
-                "peers: {other} and this host, {}, have the same part of {subnet}",
+    /// If another host has the same one.
+    fn select_host_subnet(&self, subnet: IpNet, prefix: u8) -> Result<IpNet, Error> {
+        let host_subnet = preferred_part(subnet, prefix, self.local);
+        match self.peers.iter().find(|peer| preferred_part(subnet, prefix, **peer) == host_subnet) {
+            Some(peer) => Err(Error::config(format!(
+                "peers: {peer} and this host, {}, have the same part of {subnet}",
                 self.local
             ))
             .with_details(OVERLAP_ADVICE)),
-            None => Ok(part),
+            None => Ok(host_subnet),
         }
     }
 }
 
-/// Returns the prefix length of the parts of a subnet: `prefix`, or the default.
+/// Returns the prefix length of the host subnets: `prefix`, or the default.
 ///
 /// # Errors
-/// If the parts would not be smaller than the subnet, or too small for containers.
+/// If they would not be smaller than the subnet, or too small for containers.
 fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Result<u8, Error> {
     let prefix = prefix.unwrap_or_else(|| default_host_prefix(subnet));
     let bits = subnet.max_prefix_len();
@@ -144,7 +163,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     Ok(prefix)
 }
 
-/// What to do if two hosts have the same part of a subnet.
+/// What to do if two hosts have the same host subnet.
 const OVERLAP_ADVICE: &str = "the part's number is the last bits of the tunnel address; use a larger subnet or hostPrefix, or \
                               set rangeStart and rangeEnd on one of the hosts";
 
@@ -157,12 +176,13 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// The ranges of a part without the addresses that containers on other hosts have. They have moved there, or another host had the same
-/// part.
-fn free_ranges(part: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
-    let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| part.contains(address)).collect();
+/// The ranges of a host subnet without the addresses that containers on other hosts have. They have moved there, or another host had the same
+/// host subnet.
+fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
+    let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();
-    let (Some(mut first), last) = (first_address(part), last_address(part)) else { return Vec::new() };
+
+    let (Some(mut first), last) = (first_address(host_subnet), last_address(host_subnet)) else { return Vec::new() };
     let mut ranges = Vec::new();
     for address in used.into_iter().filter(|address| *address <= last) {
         if first < address {
@@ -184,9 +204,9 @@ fn add(address: IpAddr, offset: i8) -> IpAddr {
     }
 }
 
-/// The last address of a part that containers can have. In IPv4, the one after it looks like a broadcast address.
-fn last_address(part: IpNet) -> IpAddr {
-    match part.broadcast() {
+/// The last address of a host subnet that containers can have. In IPv4, the one after it looks like a broadcast address.
+fn last_address(host_subnet: IpNet) -> IpAddr {
+    match host_subnet.broadcast() {
         last @ IpAddr::V4(_) => add(last, -1),
         last @ IpAddr::V6(_) => last,
     }
@@ -207,9 +227,9 @@ mod tests {
 
     #[test]
     fn addresses_of_containers_on_other_hosts_are_left_out() {
-        let ranges = |part: &str, used: &[&str]| -> Vec<String> {
+        let ranges = |host_subnet: &str, used: &[&str]| -> Vec<String> {
             let used: Vec<IpAddr> = used.iter().map(|address| address.parse().unwrap()).collect();
-            let ranges = free_ranges(part.parse().unwrap(), &used);
+            let ranges = free_ranges(host_subnet.parse().unwrap(), &used);
             ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect()
         };
         assert_eq!(ranges("10.94.7.0/24", &["10.94.8.3"]), ["10.94.7.1-10.94.7.254"]);

@@ -9,7 +9,7 @@ use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::{ENCRYPTED_UNDERLAY, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup};
 
-use crate::peers::Peers;
+use crate::peers::{Peers, is_set};
 
 /// How this host sends VXLAN packets to the other hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +52,7 @@ impl UnderlayConf {
         {
             return Err(conf.invalid_value("local", format!("differs from the address in underlay, {address}")));
         }
+
         let local = local.or(address);
         if local.is_some_and(|local| local.is_multicast() || local.is_unspecified()) {
             return Err(conf.invalid_value(
@@ -64,11 +65,11 @@ impl UnderlayConf {
 
     /// Checks that no other key says by which interface, or to which hosts, the packets are sent.
     fn parse_encrypted(conf: &Node<'_>) -> Result<Self, Error> {
-        let is_set = |key: &&str| conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()));
-        let other = ["underlay", "local", "peers", "group", "fdb", "neighbours"].into_iter().find(is_set);
-        let other = other
+        let conflict =
+            ["underlay", "local", "peers", "group", "fdb", "neighbours"].into_iter().find(|key| is_set(conf, key));
+        let conflict = conflict
             .or_else(|| conf.text("controlPlane").is_ok_and(|name| name == Some("evpn")).then_some("controlPlane"));
-        match other {
+        match conflict {
             Some(key) => Err(conf
                 .key_error("encrypted", format!("cannot be used together with {key}"))
                 .with_details("overlay-agent connects the hosts by WireGuard; remove one of the keys")),
@@ -80,6 +81,7 @@ impl UnderlayConf {
     pub(crate) fn resolve(&self, request: &Request, host: &dyn Host, peers: &mut Peers) -> Result<Underlay, Error> {
         let command = request.command;
         let family = if self.encrypted { Some(false) } else { peers.hosts().first().map(IpAddr::is_ipv4) };
+
         let device = match &self.device {
             Some(_) if self.encrypted => Some(find_encrypted_underlay(command, host)?),
             Some(name) => Some(
@@ -93,6 +95,7 @@ impl UnderlayConf {
             (None, None) => default_address(command, host, peers)?,
             _ => self.local_address(command, host, device.as_ref(), family)?,
         };
+
         if let Some(peer) = peers.hosts().iter().find(|peer| peer.is_ipv4() != local.is_ipv4()) {
             let text = format!("peers: {peer} and the local address {local} have different address families");
             return Err(Error::config(text).with_details("use IPv4 addresses for all hosts, or IPv6 addresses for all"));
@@ -105,10 +108,12 @@ impl UnderlayConf {
                 .key_error("group", "underlay must be an interface")
                 .with_details("set it to the interface on which this host joins the multicast group"));
         }
+
         let routes = look_up_routes(host, peers)?;
         peers.remove_this_host(|peer| peer == local || routes.get(&peer).is_some_and(is_local));
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
+
         // If no peer has a route, use the MTU of the interfaces to other hosts.
         let interfaces = match bound.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
@@ -117,6 +122,7 @@ impl UnderlayConf {
         };
         let limits = interfaces.iter().filter(|_| bound.is_some() || path_mtu.is_none()).map(|link| link.mtu);
         let mtu = path_mtu.into_iter().chain(limits).min();
+
         let vpn_subnets = match bound.as_ref().or(local_device.as_ref()).filter(|device| is_vpn(device)) {
             Some(device) => vpn_subnets(command, host, device, local)?,
             None => BTreeSet::new(),
@@ -186,6 +192,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
     if !hosts.is_empty() {
         return Err(not_found(command, "underlay is missing, and no host in the list has an address of this host"));
     }
+
     if let Some(device) = host.default_link(Netns::Host).map_err(kernel_error)?
         && let Some(address) = first_address(host, &device, None)?
     {
@@ -257,11 +264,12 @@ fn path_mtu(
                 Command::Add | Command::Del | Command::Gc | Command::Status | Command::Version => continue,
             }
         };
+
         let mut route_mtu = Some(route.mtu).filter(|&mtu| mtu != 0);
         if route_mtu.is_none() {
             for link in std::iter::once(&route.link).chain(&route.others) {
                 let mtu = match by_link.entry(*link) {
-                    Entry::Occupied(known) => *known.get(),
+                    Entry::Occupied(occupied) => *occupied.get(),
                     Entry::Vacant(vacant) => {
                         let link = host.link(&LinkName::Index(*link)).map_err(kernel_error)?;
                         *vacant.insert(link.map(|link| link.mtu))
@@ -284,13 +292,16 @@ fn is_vpn(link: &Link) -> bool {
 ///
 /// CHECK knows only the first one, because the VPN may have got other routes since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
-    let is_single = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
-    let own = host.addresses(vpn.index).map_err(kernel_error)?;
-    let mut subnets: BTreeSet<IpNet> = own.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
+    let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
+    let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
     if command == Command::Add {
         let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().map(|route| route.dst);
         // Routes with a shorter prefix replace the default route. Without them, the host must still reach other machines.
-        subnets.extend(routes.filter(|dst| is_single(dst) || (dst.contains(&local) && dst.prefix_len() >= 8)));
+        subnets.extend(
+            routes.filter(|dst| {
+                dst.prefix_len() == dst.max_prefix_len() || (dst.contains(&local) && dst.prefix_len() >= 8)
+            }),
+        );
     }
     subnets.retain(|net| net.addr() != local && net.addr().is_ipv4() == local.is_ipv4());
     Ok(subnets)

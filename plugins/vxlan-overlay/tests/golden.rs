@@ -5,9 +5,13 @@
 use std::cell::RefCell;
 use std::path::Path;
 
+use agent_protocol::{Check, Definition, HostSubnets, Problem, Request, Response};
 use cni::Command;
 use fake_kernel::FakeKernel;
-use model::{Address, Change, Driver, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route};
+use model::{
+    Address, Change, Context, Driver, FIREWALL_LAYOUT, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
+    SharedResource,
+};
 use vxlan_overlay::Overlay;
 
 #[test]
@@ -33,6 +37,65 @@ fn an_encrypted_network_is_refused_with_the_name_of_the_missing_module() {
         error(kernel),
         "encrypted: this host has no device cnmwg; overlay-agent creates it if the kernel has wireguard (CONFIG_WIREGUARD)"
     );
+}
+
+/// Parses a configuration with all keys that concern the agent, which gives a response. Also returns the agent's request.
+fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_json::Value) {
+    let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "port": 4790,
+        "encrypted": true, "ingress": true, "isGateway": true, "runtimeConfig": {"ips": ["10.94.9.9"]},
+        "ipam": {"type": "host-local", "subnet": "10.94.0.0/16"}}"#;
+    let sent = RefCell::new(String::new());
+    let overlay_agent = |line: &str| {
+        sent.replace(line.to_owned());
+        Ok(serde_json::to_string(response).unwrap())
+    };
+
+    let mut kernel = host();
+    let kernel = RefCell::new(&mut kernel);
+    let context = Context { overlay_agent: &overlay_agent, ..driver_tests::context(&kernel) };
+    let overlay = Overlay::parse(&driver_tests::request(Command::Add, "one", conf.into()), &context);
+    (overlay, serde_json::from_str(&sent.take()).unwrap())
+}
+
+/// The plugin writes and reads the JSON by hand. No field has its default value here, so a misspelt one is noticed.
+#[test]
+fn request_and_responses_are_those_of_agent_protocol() {
+    let mac = Mac::of_gateway(7);
+    let host_subnets = HostSubnets {
+        subnets: ["10.94.7.0/24".parse().unwrap()].into(),
+        gateways: ["10.94.3.1".parse().unwrap()].into(),
+        gateway_mac: Some(mac.to_string()),
+        used: ["10.94.7.1".parse().unwrap()].into(),
+    };
+    let accepted = Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets: Some(host_subnets) };
+    let (overlay, sent) = parse_with_agent(&accepted);
+
+    let subnet = "10.94.0.0/16".parse().unwrap();
+    let request = Request::Check(Check {
+        vni: 94,
+        definition: Definition { name: "web".into(), port: 4790, mtu: 1350, subnets: [subnet].into(), encrypted: true },
+        local: "fd63:6e6d::1234:5678:9abc:def0".parse().unwrap(),
+        host_subnets: vec!["10.94.240.0/24".parse().unwrap()],
+        host_prefixes: [(subnet, 24)].into(),
+        requested: ["10.94.9.9".parse().unwrap()].into(),
+        claim: true,
+        ingress: true,
+    });
+    assert_eq!(sent, serde_json::to_value(&request).unwrap());
+    assert_eq!(serde_json::from_value::<Request>(sent).unwrap(), request);
+
+    let overlay = overlay.unwrap();
+    let ipam: serde_json::Value = serde_json::from_str(&overlay.ipam_conf().unwrap().to_string()).unwrap();
+    let range = serde_json::json!({
+        "subnet": "10.94.0.0/16", "rangeStart": "10.94.7.2", "rangeEnd": "10.94.7.254", "gateway": "10.94.3.1",
+    });
+    assert_eq!(ipam["ranges"][0][0], range);
+    let resources = overlay.network().resources;
+    assert!(resources.iter().any(|resource| matches!(resource, SharedResource::Link(link) if link.mac == Some(mac))));
+
+    let problem = Problem { vni: None, host: None, msg: "what".into(), details: "remedy".into() };
+    let error = parse_with_agent(&Response::Refused { error: problem }).0.unwrap_err();
+    assert_eq!(error, cni::Error::config("what").with_details("remedy"));
 }
 
 /// A host with the interface up0 (MTU 1500, 192.0.2.1/24, 2001:db8::1/64), the address 203.0.113.1 on lo, a route with MTU 1300 to

@@ -20,7 +20,7 @@ async fn three_hosts() -> Lab {
 /// Number of datagrams that all agents have refused.
 fn refused(lab: &Lab) -> u64 {
     let agents = lab.hosts.iter().filter_map(|host| host.agent.as_ref());
-    agents.flat_map(|agent| agent.statistics().rejected.into_values()).sum()
+    agents.flat_map(|agent| agent.members.statistics().rejected.into_values()).sum()
 }
 
 /// Sends the datagrams, and checks that nothing changes. Returns how many datagrams were refused.

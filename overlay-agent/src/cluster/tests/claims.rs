@@ -1,14 +1,14 @@
-//! Hosts claim their parts of a subnet.
+//! Hosts claim their host subnets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostParts, SharedNetwork};
+use agent_protocol::{Check, HostSubnets, SharedNetwork};
 use ipnet::IpNet;
 
 use super::SECOND;
-use super::lab::{KEY, Lab, definition, mac};
-use crate::cluster::Memory;
+use super::lab::{KEY, Lab, definition, mac, new_state, saved_state};
+use crate::cluster::Admission;
 use crate::networks::Endpoint;
 
 const DAY: u64 = 24 * 3600;
@@ -22,7 +22,7 @@ pub(super) fn question(lab: &Lab, host: usize) -> Check {
         vni: 7,
         definition,
         local: lab.hosts[host].address.ip(),
-        parts: vec![],
+        host_subnets: vec![],
         host_prefixes: BTreeMap::from([(subnet, 26)]),
         requested: BTreeSet::new(),
         claim: true,
@@ -32,18 +32,19 @@ pub(super) fn question(lab: &Lab, host: usize) -> Check {
 
 impl Lab {
     /// Asks for the parts of a host as ADD does, and waits for the answer.
-    async fn parts(&mut self, host: usize) -> Result<HostParts, String> {
+    async fn parts(&mut self, host: usize) -> Result<HostSubnets, String> {
         let check = question(self, host);
         self.ask(host, &check).await
     }
 
-    pub(super) async fn ask(&mut self, host: usize, check: &Check) -> Result<HostParts, String> {
+    pub(super) async fn ask(&mut self, host: usize, check: &Check) -> Result<HostSubnets, String> {
         let start = tokio::time::Instant::now();
         loop {
-            if let Some(answer) = self.agent(host).join(check, start.elapsed()).await {
-                return answer.map(Option::unwrap_or_default).map_err(|problem| problem.msg);
+            match self.agent(host).admit(check, start.elapsed()).await {
+                Admission::Accepted(subnets) => return Ok(subnets.unwrap_or_default()),
+                Admission::Refused(problem) => return Err(problem.msg),
+                Admission::Pending => self.run(Duration::from_millis(20)).await,
             }
-            self.run(Duration::from_millis(20)).await;
         }
     }
 
@@ -53,7 +54,7 @@ impl Lab {
         let local = self.hosts[host].local.get(&7).map(|network| &network.endpoints);
         let used: BTreeSet<_> =
             local.into_iter().flat_map(BTreeMap::values).flat_map(|one| one.addresses.clone()).collect();
-        let free = own.parts.iter().flat_map(IpNet::hosts);
+        let free = own.subnets.iter().flat_map(IpNet::hosts);
         let address = free
             .filter(|address| !own.gateways.contains(address) && !own.used.contains(address))
             .find(|address| !used.contains(address))
@@ -72,7 +73,7 @@ impl Lab {
     async fn distinct_parts(&mut self, hosts: impl Iterator<Item = usize>) -> BTreeSet<IpNet> {
         let mut all = BTreeSet::new();
         for host in hosts {
-            for part in self.parts(host).await.unwrap().parts {
+            for part in self.parts(host).await.unwrap().subnets {
                 assert!(all.insert(part), "host{host} has the part {part} of another host");
             }
         }
@@ -86,8 +87,8 @@ fn question_definition() -> crate::networks::Definition {
     definition
 }
 
-fn texts(parts: &HostParts) -> Vec<String> {
-    parts.parts.iter().map(ToString::to_string).collect()
+fn texts(parts: &HostSubnets) -> Vec<String> {
+    parts.subnets.iter().map(ToString::to_string).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +115,7 @@ async fn hosts_whose_addresses_end_alike_get_different_parts() {
         let mut open: BTreeSet<usize> = (0..25).collect();
         while !open.is_empty() {
             for host in open.clone() {
-                if lab.agent(host).join(&checks[host], start.elapsed()).await.is_some_and(|answer| answer.is_ok()) {
+                if matches!(lab.agent(host).admit(&checks[host], start.elapsed()).await, Admission::Accepted(_)) {
                     open.remove(&host);
                 }
             }
@@ -167,51 +168,49 @@ async fn the_part_of_a_silent_host_is_free_after_30_days_also_for_hosts_that_nev
     let mut lab = Lab::with_addresses(4, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     lab.hosts[3].agent = None;
     lab.run(SECOND * 2).await;
-    let part = lab.parts(2).await.unwrap().parts;
+    let part = lab.parts(2).await.unwrap().subnets;
     lab.run(SECOND).await;
-    let memory = lab.agent(2).memory().clone();
+    let mut returned = saved_state(lab.agent(2));
     lab.hosts[2].agent = None;
     // Longer than chitchat remembers the host.
     lab.run(SECOND * 60).await;
     lab.start(3, KEY).await;
     lab.run(SECOND * 3).await;
-    assert_ne!(lab.parts(3).await.unwrap().parts, part);
+    assert_ne!(lab.parts(3).await.unwrap().subnets, part);
     // As if 31 days had passed.
     for host in [0, 1, 3] {
-        let memory = &mut lab.agent(host).memory;
-        memory.hosts.values_mut().for_each(|host| host.heard -= 31 * DAY);
-        memory.claims.values_mut().for_each(|own| own.used -= 31 * DAY);
+        let agent = lab.agent(host);
+        agent.members.known.0.values_mut().for_each(|host| host.last_heartbeat -= 31 * DAY);
+        agent.claims.networks.values_mut().for_each(|own| own.used -= 31 * DAY);
     }
     lab.run(SECOND * 3).await;
-    assert_eq!(lab.parts(3).await.unwrap().parts, part);
+    assert_eq!(lab.parts(3).await.unwrap().subnets, part);
     // The host returns, and does not get it back.
-    let mut returned = memory;
     returned.claims.values_mut().for_each(|own| own.used -= 31 * DAY);
-    returned.remove_expired();
-    assert_eq!(returned.claims, BTreeMap::new());
-    lab.hosts[2].memory = returned;
+    lab.hosts[2].state = returned;
     lab.start(2, KEY).await;
+    assert_eq!(*lab.agent(2).claims(), BTreeMap::new());
     lab.run(SECOND * 2).await;
-    assert_ne!(lab.parts(2).await.unwrap().parts, part);
+    assert_ne!(lab.parts(2).await.unwrap().subnets, part);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_host_keeps_its_part_and_a_removed_network_frees_it() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     lab.run(SECOND * 2).await;
-    let part = lab.parts(1).await.unwrap().parts;
+    let part = lab.parts(1).await.unwrap().subnets;
     lab.start(1, KEY).await;
-    assert_eq!(lab.parts(1).await.unwrap().parts, part);
+    assert_eq!(lab.parts(1).await.unwrap().subnets, part);
     lab.run(SECOND * 3).await;
-    assert_ne!(lab.parts(0).await.unwrap().parts, part);
+    assert_ne!(lab.parts(0).await.unwrap().subnets, part);
     lab.agent(1).release(7);
     lab.agent(0).release(7);
     lab.run(SECOND).await;
-    assert_eq!(lab.parts(2).await.unwrap().parts, part);
+    assert_eq!(lab.parts(2).await.unwrap().subnets, part);
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_that_an_earlier_version_has_connected_keep_their_part() {
+async fn containers_that_1d1cf5d_has_connected_keep_their_part() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     let gateway = Endpoint { addresses: ["10.128.1.65".parse().unwrap()].into(), ..Endpoint::default() };
     lab.create(1, 7, []).await;
@@ -268,20 +267,20 @@ async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
     };
     lab.agent(0).define_network(network.clone());
     lab.run(SECOND).await;
-    assert_eq!(lab.agent(2).find_network("shop"), Some(network));
-    assert_eq!(lab.agent(2).find_network("other"), None);
+    assert_eq!(lab.agent(2).members.find_network("shop"), Some(network));
+    assert_eq!(lab.agent(2).members.find_network("other"), None);
     lab.create(1, 7, 0..2).await;
     lab.run(SECOND).await;
-    assert_eq!(lab.agent(2).find_network("network7").unwrap().vni, 7);
+    assert_eq!(lab.agent(2).members.find_network("network7").unwrap().vni, 7);
 }
 
 #[tokio::test(start_paused = true)]
 async fn copies_of_a_virtual_machine_get_different_parts() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
-    let copy = Memory::new();
+    let copy = new_state();
     for host in 0..3 {
         lab.hosts[host].agent = None;
-        lab.hosts[host].memory = copy.clone();
+        lab.hosts[host].state = copy.clone();
         lab.start(host, KEY).await;
     }
     lab.run(SECOND * 2).await;

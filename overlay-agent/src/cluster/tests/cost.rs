@@ -24,7 +24,7 @@ fn processor_time() -> Duration {
 /// Processor time and bytes of all hosts.
 fn used(lab: &Lab) -> (Duration, u64) {
     let agents = lab.hosts.iter().filter_map(|host| host.agent.as_ref());
-    let bytes = agents.map(|agent| agent.statistics()).map(|statistics| statistics.sent + statistics.received);
+    let bytes = agents.map(|agent| agent.members.statistics()).map(|statistics| statistics.sent + statistics.received);
     (processor_time(), bytes.sum())
 }
 

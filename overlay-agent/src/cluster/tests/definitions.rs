@@ -8,6 +8,7 @@ use ipnet::IpNet;
 
 use super::SECOND;
 use super::lab::{Lab, definition, ip, mac};
+use crate::cluster::Admission;
 use crate::networks::{Definition, Endpoint};
 
 async fn three_hosts() -> Lab {
@@ -87,10 +88,21 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     let mut check = async |vni, definition: &Definition, part: IpNet, local| {
         let definition = definition.clone();
         let (host_prefixes, requested) = Default::default();
-        let check =
-            Check { vni, definition, local, parts: vec![part], host_prefixes, requested, claim: false, ingress: false };
-        let answer = agent.join(&check, Duration::ZERO).await.expect("an answer at once");
-        answer.map(drop).map_err(|problem| problem.msg)
+        let check = Check {
+            vni,
+            definition,
+            local,
+            host_subnets: vec![part],
+            host_prefixes,
+            requested,
+            claim: false,
+            ingress: false,
+        };
+        match agent.admit(&check, Duration::ZERO).await {
+            Admission::Accepted(_) => Ok(()),
+            Admission::Refused(problem) => Err(problem.msg),
+            Admission::Pending => panic!("no answer at once"),
+        }
     };
     assert_eq!(check(7, &definition(7), part, own).await, Ok(()));
     assert_eq!(check(9, &definition(9), part, own).await, Ok(()));

@@ -33,5 +33,5 @@ async fn each_host_has_its_own_ingress_addresses_and_knows_the_ports_of_others()
     }
     let own = lab.agent(2).ingress_networks()[&7];
     assert_eq!(own, Some(all[&lab.hosts[2].address.ip()]));
-    assert_eq!(lab.agent(3).remote()[&7].endpoints[&mac(7, 1, 1)].ports, BTreeSet::from([port]));
+    assert_eq!(lab.agent(3).remote()[&7].endpoints[&mac(7, 1, 1)].endpoint.ports, BTreeSet::from([port]));
 }

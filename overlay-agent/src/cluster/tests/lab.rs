@@ -12,11 +12,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 
-use crate::cluster::{Cluster, Memory};
+use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
+use crate::host::is_tunnel_address;
 use crate::networks::{Definition, Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::transport::Datagrams;
-use crate::wireguard::is_tunnel_address;
 
 pub(super) const KEY: &str = "key = 'AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8='";
 
@@ -110,7 +110,7 @@ pub(super) struct Host {
     pub(super) local: BTreeMap<Vni, LocalNetwork>,
     pub(super) agent: Option<Cluster>,
     /// What the agent has saved.
-    pub(super) memory: Memory,
+    pub(super) state: PersistentState,
 }
 
 /// All hosts. The first two are the seeds.
@@ -127,8 +127,7 @@ impl Lab {
 
     /// Starts agents on hosts with other addresses.
     pub(super) async fn with_addresses(hosts: u16, address: fn(u16) -> SocketAddr) -> Self {
-        let host =
-            |number| Host { address: address(number), local: BTreeMap::new(), agent: None, memory: Memory::new() };
+        let host = |number| Host { address: address(number), local: BTreeMap::new(), agent: None, state: new_state() };
         let mut lab = Self { lan: Lan::default(), hosts: (0..hosts).map(host).collect() };
         for number in 0..lab.hosts.len() {
             lab.start(number, KEY).await;
@@ -152,10 +151,11 @@ impl Lab {
         let config = Config::parse(&text).unwrap();
         let host = &mut self.hosts[host];
         if let Some(agent) = host.agent.take() {
-            host.memory = agent.memory().clone();
+            host.state = saved_state(&agent);
         }
         let interface = self.lan.interface(host.address);
-        host.agent = Some(Cluster::start_on(interface, host.address, &config, host.memory.clone()).await.unwrap());
+        host.agent =
+            Some(Cluster::start_on(interface, host.address.into(), &config, host.state.clone()).await.unwrap());
     }
 
     pub(super) fn agent(&mut self, host: usize) -> &mut Cluster {
@@ -229,18 +229,27 @@ impl Lab {
                 let Some(network) = host.local.get(vni) else { continue };
                 let vtep = network.vtep;
                 remote.vteps.insert(vtep);
-                let endpoint = |Endpoint { addresses, names, ports }: &Endpoint| RemoteEndpoint {
-                    vtep,
-                    addresses: addresses.clone(),
-                    names: names.clone(),
-                    ports: ports.clone(),
-                };
-                remote.endpoints.extend(network.endpoints.iter().map(|(mac, found)| (*mac, endpoint(found))));
+                remote.endpoints.extend(
+                    network
+                        .endpoints
+                        .iter()
+                        .map(|(mac, endpoint)| (*mac, RemoteEndpoint { vtep, endpoint: endpoint.clone() })),
+                );
             }
             remote
         };
         self.hosts[number].local.keys().map(|vni| (*vni, remote(vni))).collect()
     }
+}
+
+/// The state of a host whose agent was never started.
+pub(super) fn new_state() -> PersistentState {
+    PersistentState { id: rand::random(), ..PersistentState::default() }
+}
+
+/// What an agent leaves to its next process.
+pub(super) fn saved_state(agent: &Cluster) -> PersistentState {
+    PersistentState { id: agent.members.id, claims: agent.claims().clone(), hosts: agent.members.hosts_to_save() }
 }
 
 pub(super) fn address(host: u16) -> SocketAddr {

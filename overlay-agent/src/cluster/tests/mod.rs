@@ -12,9 +12,9 @@ mod released;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lab::{KEY, Lab};
+use lab::{KEY, Lab, new_state};
 
-use crate::cluster::{Cluster, Memory};
+use crate::cluster::Cluster;
 use crate::config::Config;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -22,7 +22,8 @@ const SECOND: Duration = Duration::from_secs(1);
 impl Lab {
     /// Names of the hosts that an agent believes to be silent.
     fn silent(&mut self, host: usize) -> Vec<String> {
-        self.agent(host).hosts().filter(|host| !host.alive).map(|host| host.name).collect()
+        let members = &self.agent(host).members;
+        members.others().filter(|host| !members.is_alive(host)).map(|host| host.record.name.clone()).collect()
     }
 
     fn cut_between(&self, one: impl Iterator<Item = usize>, other: impl Iterator<Item = usize> + Clone, cut: bool) {
@@ -42,9 +43,9 @@ async fn hosts_that_join_at_the_same_time_find_each_other() {
     }
     let time = lab.settle(SECOND * 3).await;
     eprintln!("25 hosts have found each other after {time:?}");
-    let before = lab.agent(3).statistics().sent;
+    let before = lab.agent(3).members.statistics().sent;
     lab.run(SECOND * 10).await;
-    let sent = lab.agent(3).statistics().sent - before;
+    let sent = lab.agent(3).members.statistics().sent - before;
     eprintln!("each host of 25 in one network sends {} bytes per second", sent / 10);
 }
 
@@ -57,7 +58,7 @@ async fn a_host_receives_only_the_endpoints_of_its_own_networks() {
     lab.create(2, 8, 0..3).await;
     lab.settle(SECOND * 3).await;
     let known = |lab: &mut Lab, host| -> Vec<u32> {
-        lab.agent(host).others().flat_map(|host| host.endpoints.keys().copied()).collect()
+        lab.agent(host).members.others().flat_map(|host| host.endpoints.keys().copied()).collect()
     };
     assert_eq!(known(&mut lab, 0), [7]);
     assert_eq!(known(&mut lab, 1), [7, 8]);
@@ -85,10 +86,10 @@ async fn a_host_that_joins_does_not_receive_all_endpoints_from_each_host() {
         lab.create(host, 7, 0..50).await;
     }
     lab.settle(SECOND * 3).await;
-    let before = lab.agent(24).statistics().received;
+    let before = lab.agent(24).members.statistics().received;
     lab.create(24, 7, 0..1).await;
     lab.settle(SECOND).await;
-    let received = lab.agent(24).statistics().received - before;
+    let received = lab.agent(24).members.statistics().received - before;
     assert!(received < 500_000, "{received} bytes");
 }
 
@@ -102,14 +103,14 @@ async fn a_change_is_not_delayed_if_its_first_update_is_cancelled() {
     lab.settle(SECOND * 3).await;
     lab.run(SECOND).await;
     lab.create(0, 7, [1]).await;
-    tokio::time::sleep(super::CHAIN_TIME).await;
+    tokio::time::sleep(super::schedule::CHAIN_TIME).await;
     lab.agent(0).update().await;
     tokio::time::sleep(Duration::from_millis(1)).await;
 
     let moment = Duration::from_millis(1);
     let agent = lab.agent(1);
     agent.take_changes();
-    let locked = agent.networks[&7].instance.lock().await;
+    let locked = agent.subscriptions.networks[&7].gossip.lock().await;
     tokio::time::timeout(moment, agent.changed()).await.unwrap_err();
     drop(locked);
     tokio::time::timeout(moment, agent.changed()).await.unwrap();
@@ -167,7 +168,7 @@ async fn a_killed_agent_is_noticed_and_its_endpoints_stay_until_the_host_is_forg
     let containers = std::mem::take(&mut lab.hosts[4].local);
     lab.run(SECOND * 10).await;
     assert_eq!(lab.difference(), None);
-    assert_eq!(lab.agent(0).hosts().count(), 3);
+    assert_eq!(lab.agent(0).members.others().count(), 3);
 
     lab.hosts[4].local = containers;
     lab.start(4, KEY).await;
@@ -228,10 +229,10 @@ async fn a_host_that_has_lost_its_networks_while_the_agent_did_not_run_says_so()
     let address = lab.hosts[2].address;
     lab.hosts[2].agent = None;
     // Nothing is published.
-    let agent = Cluster::start_on(lab.lan.interface(address), address, &config, Memory::new()).await.unwrap();
+    let agent = Cluster::start_on(lab.lan.interface(address), address.into(), &config, new_state()).await.unwrap();
     lab.hosts[2].agent = Some(agent);
     lab.settle(SECOND * 3).await;
-    assert_eq!(lab.agent(0).hosts().count(), 2);
+    assert_eq!(lab.agent(0).members.others().count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,12 +266,13 @@ async fn forgotten_hosts_return_completely_when_a_partition_heals() {
             // Besides them, a host of the own side may seem silent for a moment: the agent pings it before it forgets it.
             for other in others {
                 let other = lab.hosts[other].address;
-                assert!(lab.agent(host).hosts().any(|host| host.address == other && !host.alive));
+                let members = &lab.agent(host).members;
+                assert!(members.others().any(|host| host.address == other && !members.is_alive(host)));
                 lab.agent(host).forget(other);
             }
         }
         lab.run(SECOND * pause).await;
-        assert!(lab.agent(0).hosts().count() == 3 && lab.agent(7).hosts().count() == 3);
+        assert!(lab.agent(0).members.others().count() == 3 && lab.agent(7).members.others().count() == 3);
         lab.create(2, 7, [5]).await;
         lab.hosts[6].local.get_mut(&7).unwrap().endpoints.pop_first();
         lab.publish(6).await;
@@ -297,7 +299,7 @@ async fn a_host_that_one_other_cannot_reach_is_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_are_replaced_while_the_agents_run() {
+async fn keys_are_rotated_while_the_agents_run() {
     const NEW: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
     let old = KEY.strip_prefix("key = '").unwrap().strip_suffix('\'').unwrap();
     let mut lab = Lab::new(4).await;
@@ -315,7 +317,7 @@ async fn keys_are_replaced_while_the_agents_run() {
             assert!((0..4).all(|host| lab.silent(host).is_empty()));
         }
     }
-    assert_eq!(lab.agent(0).statistics().rejected.get(&crate::transport::Rejection::WrongKey), None);
+    assert_eq!(lab.agent(0).members.statistics().rejected.get(&crate::transport::Rejection::WrongKey), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -346,8 +348,8 @@ async fn find_each_other_over_udp() {
         let text = format!("{KEY}\nname = 'host{host}'\naddress = '127.47.94.{host}'\nseeds = ['127.47.94.1']");
         let mut agent = Cluster::start(
             &Config::parse(&text).unwrap(),
-            SocketAddr::from(([127, 47, 94, host], 4794)),
-            Memory::new(),
+            SocketAddr::from(([127, 47, 94, host], 4794)).into(),
+            new_state(),
         )
         .await
         .unwrap();
@@ -361,11 +363,11 @@ async fn find_each_other_over_udp() {
     let complete = async {
         while !are_complete(one, other) {
             tokio::select! {
-                () = one.changed() => {}
-                () = other.changed() => {}
+                _ = one.changed() => {}
+                _ = other.changed() => {}
             }
         }
     };
     tokio::time::timeout(SECOND * 30, complete).await.unwrap();
-    assert_eq!(agents[0].hosts().map(|host| host.name).collect::<Vec<_>>(), ["host2"]);
+    assert_eq!(agents[0].members.others().map(|host| &host.record.name).collect::<Vec<_>>(), ["host2"]);
 }

@@ -10,8 +10,8 @@ use crate::networks::RemoteEndpoint;
 /// The host on which an agent looks for the endpoint 0 of host 0.
 fn found_by(lab: &mut Lab, host: usize) -> Option<String> {
     let endpoint = lab.agent(host).remote()[&7].endpoints.get(&mac(7, 0, 0)).cloned();
-    endpoint.map(|RemoteEndpoint { vtep, addresses, .. }| {
-        assert_eq!(addresses, BTreeSet::from([ip(0, 0)]));
+    endpoint.map(|RemoteEndpoint { vtep, endpoint }| {
+        assert_eq!(endpoint.addresses, BTreeSet::from([ip(0, 0)]));
         vtep.to_string()
     })
 }
@@ -76,8 +76,8 @@ async fn an_ip_address_belongs_to_the_newer_container() {
     lab.publish(1).await;
     lab.run(Duration::from_secs(1)).await;
     let endpoints = &lab.agent(2).remote()[&7].endpoints;
-    assert_eq!(endpoints[&mac(7, 1, 9)].addresses, BTreeSet::from([ip(0, 0)]));
-    assert_eq!(endpoints[&mac(7, 0, 0)].addresses, BTreeSet::new(), "its MAC address is still there");
+    assert_eq!(endpoints[&mac(7, 1, 9)].endpoint.addresses, BTreeSet::from([ip(0, 0)]));
+    assert_eq!(endpoints[&mac(7, 0, 0)].endpoint.addresses, BTreeSet::new(), "its MAC address is still there");
     for (host, older, newer) in [(0, "this host", "host1"), (1, "host0", "this host"), (2, "host0", "host1")] {
         let problems = lab.agent(host).problems();
         let msg = format!("on {older} now belongs to an endpoint on {newer} (web)");

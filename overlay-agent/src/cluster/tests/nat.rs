@@ -7,19 +7,19 @@ use std::time::Duration;
 use agent_protocol::SharedNetwork;
 
 use super::SECOND;
-use super::lab::{Host, KEY, Lab, definition};
-use crate::cluster::{Cluster, Memory, OwnAddresses};
+use super::lab::{Host, KEY, Lab, definition, new_state};
+use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::wireguard::tunnel_address;
+use crate::host::{OwnAddresses, tunnel_address};
 
 /// The address that both hosts behind NAT have in their own networks.
 const PRIVATE: ([u8; 4], u16) = ([192, 168, 1, 2], 4794);
 
 /// Adds a host that is known by its tunnel address.
 fn add_host(lab: &mut Lab) -> usize {
-    let memory = Memory::new();
-    let address = SocketAddr::new(tunnel_address(memory.id).into(), 4794);
-    lab.hosts.push(Host { address, local: BTreeMap::new(), agent: None, memory });
+    let state = new_state();
+    let address = SocketAddr::new(tunnel_address(state.id).into(), 4794);
+    lab.hosts.push(Host { address, local: BTreeMap::new(), agent: None, state });
     lab.hosts.len() - 1
 }
 
@@ -32,7 +32,7 @@ async fn start_behind_nat(lab: &mut Lab, number: usize, is_known: bool) {
     let own = OwnAddresses { outside: PRIVATE.into(), tunnel: Some(host.address.ip()), is_behind_nat: is_known };
     let config = Config::parse(&text).unwrap();
     host.agent = None;
-    let mut agent = Cluster::start_on(interface, own, &config, host.memory.clone()).await.unwrap();
+    let mut agent = Cluster::start_on(interface, own, &config, host.state.clone()).await.unwrap();
     agent.publish(&host.local).await.unwrap();
     host.agent = Some(agent);
 }
@@ -87,7 +87,7 @@ async fn containers_of_an_encrypted_network_stay_connected_when_the_address_of_t
     let mut lab = Lab::new(4).await;
     for host in 0..4 {
         lab.create(host, 7, 0..3).await;
-        let id = lab.hosts[host].memory.id;
+        let id = lab.hosts[host].state.id;
         lab.hosts[host].local.get_mut(&7).unwrap().vtep = tunnel_address(id).into();
         lab.publish(host).await;
     }
@@ -102,6 +102,6 @@ async fn containers_of_an_encrypted_network_stay_connected_when_the_address_of_t
             lab.hosts[3].agent = restarted;
         }
         assert_eq!(lab.difference(), None);
-        assert_eq!(lab.agent(0).hosts().count(), 3, "the earlier address is forgotten");
+        assert_eq!(lab.agent(0).members.others().count(), 3, "the earlier address is forgotten");
     }
 }

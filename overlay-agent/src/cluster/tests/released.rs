@@ -5,7 +5,7 @@ use serde::Deserialize;
 use crate::cluster::records::{EndpointRecord, HostRecord, NetworkRecord};
 use crate::transport::released::values;
 
-/// A record that an earlier version has sent.
+/// A record that 1d1cf5d has sent.
 fn find<T: for<'de> Deserialize<'de>>(instance: u32) -> T {
     let values = values();
     let found = values.iter().filter(|(of, _)| *of == instance);
@@ -13,7 +13,7 @@ fn find<T: for<'de> Deserialize<'de>>(instance: u32) -> T {
 }
 
 #[test]
-fn records_of_the_first_agents_are_understood() {
+fn records_of_1d1cf5d_are_understood() {
     let host: HostRecord = find(0);
     assert_eq!((host.name.as_str(), host.epoch, host.id, host.version), ("h1", 1, None, None));
     let network: NetworkRecord = find(0);
@@ -23,13 +23,13 @@ fn records_of_the_first_agents_are_understood() {
         ("192.0.2.1".into(), ["10.94.1.1".parse().unwrap()].into())
     );
     let endpoint: EndpointRecord = find(94);
-    assert_eq!(endpoint.claim, 1);
+    assert_eq!(endpoint.sequence, 1);
     assert!(endpoint.endpoint.addresses.iter().all(|address| address.to_string().starts_with("10.94.1.")));
 }
 
-/// The first agents ignore fields that they do not know, but need all of theirs.
+/// Agents of 1d1cf5d ignore fields that they do not know, but need all of theirs.
 #[test]
-fn records_have_the_fields_that_the_first_agents_need() {
+fn records_have_the_fields_that_1d1cf5d_needs() {
     let host: HostRecord = find(0);
     let network: NetworkRecord = find(0);
     let endpoint: EndpointRecord = find(94);

@@ -11,7 +11,9 @@ mod keys;
 mod names;
 mod parts;
 mod random;
+mod released;
 mod scale;
+mod state;
 
 use std::net::IpAddr;
 use std::panic::resume_unwind;

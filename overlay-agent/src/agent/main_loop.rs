@@ -1,0 +1,318 @@
+//! The main loop: waits for an event, and does the work that it needs.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use agent_protocol::{Check, Request, Response};
+use anyhow::Context;
+use model::FIREWALL_LAYOUT;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::dataplane::Dataplane;
+use super::liveness::{Liveness, Probe};
+use super::process::Process;
+use crate::clock::ticks;
+use crate::cluster::{Admission, Changes, Cluster};
+use crate::encryption::Encryption;
+use crate::kernel::watch_overlays;
+use crate::networks::EndpointChanges;
+use crate::notifications::{Notifications, Received};
+use crate::paths::Paths;
+use crate::problem::{Problem, local_problem};
+use crate::signals::Signal;
+use crate::socket::PendingRequest;
+use crate::state::StateDirectory;
+use crate::{own_address, status};
+
+/// How often everything is compared without a notification of a change.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the WireGuard device and its peers are compared with the cluster.
+const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the agent looks for missing heartbeats, and for changes of the firewall.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `cnm overlay` reports that the address of this host has changed.
+const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
+
+/// Why the main loop has ended.
+pub(super) enum Exit {
+    /// By SIGTERM.
+    Terminated,
+    /// The other hosts reach this one by another address.
+    AddressChanged,
+    /// The other hosts reach this one only through its tunnels.
+    BehindNat,
+}
+
+/// The work that an event needs.
+enum Work {
+    Nothing,
+    /// Advertise the published ports of this host's containers.
+    LocalPorts,
+    /// Advertise the containers of this host, after these notifications of the kernel.
+    LocalEndpoints(Received),
+    /// Write these containers of other hosts.
+    RemoteEndpoints(EndpointChanges),
+    /// Compare the kernel with the cluster.
+    Everything,
+    Exit(Exit),
+}
+
+/// The agent of this host, as long as the host has one address.
+pub(super) struct Agent<'a> {
+    process: &'a mut Process,
+    state: &'a mut StateDirectory,
+    cluster: Cluster,
+    dataplane: Dataplane,
+    notifications: Notifications,
+    encryption: Encryption,
+    liveness: Liveness,
+    paths: Paths,
+    /// The problems that are in the log.
+    logged: BTreeSet<Problem>,
+}
+
+impl<'a> Agent<'a> {
+    pub(super) async fn start(
+        process: &'a mut Process,
+        state: &'a mut StateDirectory,
+        address: SocketAddr,
+        is_behind_nat: bool,
+    ) -> anyhow::Result<Self> {
+        let saved = state.persistent_state();
+        let encryption = Encryption::open(&process.config, saved.id, address, is_behind_nat);
+        Ok(Self {
+            cluster: Cluster::start(&process.config, encryption.addresses, saved).await?,
+            dataplane: Dataplane::open()?,
+            notifications: watch_overlays().context("receive notifications of the kernel")?,
+            process,
+            state,
+            encryption,
+            liveness: Liveness::default(),
+            paths: Paths::default(),
+            logged: BTreeSet::new(),
+        })
+    }
+
+    /// Runs until SIGTERM, or until this host has another address.
+    pub(super) async fn run(mut self) -> anyhow::Result<Exit> {
+        let (mut repair, mut tunnels, mut poll) =
+            (ticks(REPAIR_INTERVAL), ticks(TUNNEL_INTERVAL), ticks(POLL_INTERVAL));
+        loop {
+            let work = tokio::select! {
+                received = self.notifications.changed() => {
+                    Work::LocalEndpoints(received.context("receive notifications of the kernel")?)
+                }
+                () = self.process.names_changed.notified() => Work::LocalEndpoints(self.notifications.take()),
+                changed = self.dataplane.ingress.changed() => {
+                    changed.context("receive changes of published ports")?;
+                    Work::LocalPorts
+                }
+                changes = self.cluster.changed() => match changes {
+                    Changes::Endpoints(changes) => Work::RemoteEndpoints(changes),
+                    Changes::All => Work::Everything,
+                },
+                _ = repair.tick() => self.on_repair_tick()?,
+                _ = tunnels.tick() => self.on_tunnel_tick(),
+                _ = poll.tick() => self.on_poll_tick().await,
+                Some(probe) = self.liveness.next() => self.on_probe(&probe),
+                true = self.paths.measured() => self.on_path_measured(),
+                request = self.process.server.next() => self.on_request(request).await,
+                signal = self.process.signals.next() => self.on_signal(signal),
+            };
+
+            if let Some(exit) = self.perform(work).await? {
+                self.save_state();
+                return Ok(exit);
+            }
+        }
+    }
+
+    fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
+        self.save_state();
+        self.dataplane.kernel.replace_lost_tunnel_addresses(self.encryption.addresses.outside.ip())?;
+        Ok(Work::Everything)
+    }
+
+    fn on_tunnel_tick(&mut self) -> Work {
+        self.encryption.update(&mut self.cluster, &self.process.config);
+        Work::Nothing
+    }
+
+    async fn on_poll_tick(&mut self) -> Work {
+        if self.cluster.needs_tunnel_address() {
+            info!("this host is behind NAT: the others reach it through WireGuard");
+            return Work::Exit(Exit::BehindNat);
+        }
+
+        self.liveness.ping_late_hosts(self.cluster.members());
+        self.dataplane.restore_firewall(&self.cluster);
+        self.respond_to_waiting().await;
+        Work::Nothing
+    }
+
+    fn on_probe(&mut self, probe: &Probe) -> Work {
+        if !probe.finds_host_down(self.cluster.members()) {
+            return Work::Nothing;
+        }
+        self.cluster.forget(probe.host);
+        self.state.save_hosts(&self.cluster);
+        Work::Everything
+    }
+
+    fn on_path_measured(&mut self) -> Work {
+        self.log_problems();
+        Work::Nothing
+    }
+
+    async fn on_request(&mut self, request: PendingRequest) -> Work {
+        self.respond(request, Instant::now()).await;
+        Work::Nothing
+    }
+
+    fn on_signal(&mut self, signal: Signal) -> Work {
+        if signal == Signal::Terminate {
+            return Work::Exit(Exit::Terminated);
+        }
+        if self.process.reload() {
+            self.cluster.reload(&self.process.config);
+            self.encryption.update(&mut self.cluster, &self.process.config);
+        }
+        self.save_state();
+        Work::Everything
+    }
+
+    /// Saves the other hosts, and what could not be saved before.
+    fn save_state(&mut self) {
+        self.state.save_hosts(&self.cluster);
+        self.state.retry();
+    }
+
+    /// Does the work. Returns why the main loop must end, if it must.
+    async fn perform(&mut self, work: Work) -> anyhow::Result<Option<Exit>> {
+        match work {
+            Work::Nothing => {}
+            Work::LocalPorts => self.dataplane.update_ports(&mut self.cluster).await?,
+            Work::RemoteEndpoints(changes) => self.dataplane.write_changed(&changes, &self.cluster)?,
+            Work::LocalEndpoints(received) => return self.update(Some(&received)).await,
+            Work::Everything => return self.update(None).await,
+            Work::Exit(exit) => return Ok(Some(exit)),
+        }
+        Ok(None)
+    }
+
+    /// Reads this host's networks, and updates everything that depends on them.
+    async fn update(&mut self, received: Option<&Received>) -> anyhow::Result<Option<Exit>> {
+        let address = self.encryption.addresses.outside.ip();
+        let seeds = self.cluster.members().seed_addresses();
+        if let Some(new_address) = own_address::find_changed(&self.process.config, address, &seeds) {
+            info!("the address of this host has changed from {address} to {new_address}");
+            return Ok(Some(Exit::AddressChanged));
+        }
+
+        self.dataplane.update(received, &mut self.cluster).await?;
+
+        for vni in self.state.removed_networks() {
+            if !self.dataplane.local.contains_key(&vni) {
+                self.cluster.release(vni);
+            }
+        }
+        self.state.save_claims(&self.cluster);
+
+        self.dataplane.write_ingress(&self.cluster);
+        self.respond_to_waiting().await;
+        self.paths.update(&self.dataplane.local, &self.cluster, &self.dataplane.kernel);
+        self.log_problems();
+        Ok(None)
+    }
+
+    /// Tries again to answer the requests that wait for other hosts.
+    async fn respond_to_waiting(&mut self) {
+        for (request, since) in std::mem::take(&mut self.process.waiting) {
+            self.respond(request, since).await;
+        }
+    }
+
+    /// Answers a request that has arrived at a time, or keeps it until other hosts have answered.
+    async fn respond(&mut self, pending: PendingRequest, since: Instant) {
+        let response = match &pending.request {
+            Request::Check(check) => match self.admit(check, since).await {
+                Admission::Pending => return self.process.waiting.push((pending, since)),
+                Admission::Refused(error) => Response::Refused { error },
+                Admission::Accepted(host_subnets) => {
+                    Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets }
+                }
+            },
+            Request::Find { name } => Response::Network { network: self.cluster.members().find_network(name) },
+            Request::Define(network) => {
+                self.cluster.define_network(network.clone());
+                Response::Network { network: Some(network.clone()) }
+            }
+            Request::Status {} => {
+                let (name, local) = (&self.process.config.name, &self.dataplane.local);
+                let mut status = status::collect(self.cluster.members(), name, local, self.problems());
+                // Waiting for the pings here would stop the agent's other work.
+                tokio::spawn(async move {
+                    status::measure_round_trips(&mut status.hosts).await;
+                    pending.respond(Response::Status(status));
+                });
+                return;
+            }
+        };
+        pending.respond(response);
+    }
+
+    /// Decides whether a container may be connected, and prepares this host for it.
+    async fn admit(&mut self, check: &Check, since: Instant) -> Admission {
+        if let Some(problem) = self.encryption.refuse(check, &self.process.config.name) {
+            return Admission::Refused(problem);
+        }
+
+        let admission = self.cluster.admit(check, since.elapsed()).await;
+        if let Admission::Accepted(host_subnets) = &admission {
+            // The next ADD may come when the agent does not run.
+            self.state.save_claims(&self.cluster);
+            self.state.save_host_subnets(check.vni, host_subnets.as_ref());
+
+            // The container's ports are published next.
+            if check.ingress
+                && let Err(error) = self.dataplane.ingress.watch()
+            {
+                warn!("{error}");
+            }
+        }
+        admission
+    }
+
+    /// What an administrator should correct.
+    fn problems(&self) -> Vec<Problem> {
+        let mut problems = self.cluster.problems();
+        problems.extend(self.paths.problems(&self.dataplane.local));
+        problems.extend_from_slice(self.dataplane.ingress.problems());
+        problems.extend(self.state.problem());
+
+        for failure in self.dataplane.failures.iter().chain(&self.encryption.error) {
+            problems.push(local_problem(failure, "the agent tries it again every ten seconds"));
+        }
+        if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
+            let address = self.encryption.addresses.outside.ip();
+            let advice = "the agent uses the new one; if `seeds` of any host has the old one, correct it. This notice \
+                          disappears after ten minutes";
+            problems.push(local_problem(
+                format!("the address of this host has changed from {previous} to {address}"),
+                advice,
+            ));
+        }
+        problems
+    }
+
+    /// Writes new problems to the log.
+    fn log_problems(&mut self) {
+        let problems = BTreeSet::from_iter(self.problems());
+        for problem in problems.difference(&self.logged) {
+            warn!("{}; {}", problem.msg, problem.details);
+        }
+        self.logged = problems;
+    }
+}

@@ -1,0 +1,53 @@
+//! What the agent keeps when the address of its host changes.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::config::Config;
+use crate::signals::Signals;
+use crate::socket::{PendingRequest, Server};
+use crate::{metrics, names};
+
+/// The configuration of the process, and its inputs that do not depend on an address.
+pub(super) struct Process {
+    config_path: PathBuf,
+    pub(super) config: Config,
+    pub(super) signals: Signals,
+    pub(super) server: Server,
+    /// The requests that wait for other hosts, and since when.
+    pub(super) waiting: Vec<(PendingRequest, Instant)>,
+    /// Notified when names of this host's containers have changed.
+    pub(super) names_changed: Arc<Notify>,
+    /// The address that this host had before, and when it changed.
+    pub(super) previous_address: Option<(IpAddr, Instant)>,
+}
+
+impl Process {
+    /// Reads the configuration, and opens the socket and the port of the metrics.
+    pub(super) async fn start(config_path: &Path, socket: &Path, signals: Signals) -> anyhow::Result<Self> {
+        let config = Config::read(config_path)?;
+        let server = Server::open(socket)?;
+        if let Some(address) = config.metrics {
+            metrics::serve(address, server.client()).await?;
+        }
+
+        let (config_path, names_changed) = (config_path.to_owned(), names::watch_files());
+        Ok(Self { config_path, config, signals, server, waiting: Vec::new(), names_changed, previous_address: None })
+    }
+
+    /// Reads the configuration file again, and returns whether it is valid. If not, the old configuration stays.
+    pub(super) fn reload(&mut self) -> bool {
+        let config = Config::read(&self.config_path);
+        let Ok(config) = config.inspect_err(|error| warn!("the old configuration is still used: {error:#}")) else {
+            return false;
+        };
+        info!("the configuration was read again");
+        self.config = config;
+        true
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides whether a container may be connected to a network on this host.
+
+use std::time::Duration;
+
+use agent_protocol::{Check, HostSubnets};
+
+use super::claims::{Claims, Exhausted};
+use super::definition;
+use super::members::Members;
+use super::records::Member;
+use super::usage::Usage;
+use crate::problem::{Problem, network_problem};
+
+/// How long ADD may wait. The plugin gives up after five seconds.
+pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
+/// How much later than a request a heartbeat must arrive, so that its host certainly was alive at the time of the request.
+/// Other hosts relay a heartbeat for this time.
+const RELAY_TIME: Duration = Duration::from_millis(1300);
+
+/// The decision about a [`Check`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Admission {
+    /// It depends on other hosts: ask again when something has changed.
+    Pending,
+    /// The network, or a requested address, conflicts with another host.
+    Refused(Problem),
+    /// This host can take part in the network, with its host subnets if it has any.
+    Accepted(Option<HostSubnets>),
+}
+
+/// Checks that no other host has a different definition, the same tunnel address, or one of the fixed host subnets.
+pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
+    definition::check(check, members.others())?;
+
+    for subnet in check.fixed_subnets() {
+        if let Some(host) = claims.earlier_user(check.vni, subnet, &members.competition()) {
+            return Err(definition::same_subnet(check, &host.name, subnet));
+        }
+    }
+    Ok(())
+}
+
+/// The decision if an endpoint on another host has a requested address. It is pending while that host may be down.
+pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Duration) -> Option<Admission> {
+    for address in &check.requested {
+        for host in members.others() {
+            let mut endpoints = host.endpoints_in(check.vni).map(|(_, endpoint)| endpoint);
+            let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
+            if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= waited && waited < ADMISSION_TIMEOUT {
+                return Some(Admission::Pending);
+            }
+
+            let what = format!("{address} belongs to {} on {}", endpoint.short_name(), host.record.name);
+            return Some(refuse(check, host, &what, "stop that container first, or request another address"));
+        }
+    }
+    None
+}
+
+/// The decision after this host has claimed what the request needs.
+pub(super) fn decide(
+    check: &Check,
+    members: &Members,
+    claims: &Claims,
+    usage: &Usage<'_>,
+    waited: Duration,
+) -> Admission {
+    match claims.host_subnets(check.vni, usage, members.id) {
+        subnets if !check.claim => Admission::Accepted(subnets),
+        Some(subnets) if claims.has_free_address(check.vni, usage) => Admission::Accepted(Some(subnets)),
+        _ if check.host_prefixes.is_empty() => Admission::Accepted(None),
+        _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
+        _ => {
+            let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
+            refuse(check, &members.this, "this host has not got a part of the subnet yet", advice)
+        }
+    }
+}
+
+/// The decision if no host subnet is free.
+pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
+    let advice = "create the network with a larger subnet and smaller parts on all hosts: \
+                  --subnet 10.128.0.0/14 -o hostPrefix=26";
+    refuse(check, &members.this, &format!("other hosts have all parts of {subnet}"), advice)
+}
+
+fn refuse(check: &Check, host: &Member, what: &str, advice: &str) -> Admission {
+    Admission::Refused(network_problem(check.vni, &check.definition.name, &host.record.name, what, advice))
+}

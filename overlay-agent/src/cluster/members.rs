@@ -1,0 +1,215 @@
+//! The hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_protocol::SharedNetwork;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::claims::Competition;
+use super::instance::Instance;
+use super::known_hosts::{KnownHosts, LISTED};
+use super::records::{HostRecord, KnownHost, Member};
+use super::replicas::Replicas;
+use super::seeds::Seeds;
+use crate::clock::{STALE_TIME, unix_time};
+use crate::config::Config;
+use crate::host::{HostId, OwnAddresses, tunnel_address};
+use crate::transport::{Datagrams, Port, Statistics};
+
+/// How long the other hosts have to answer after the start of the agent, before they count as missing.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// This host and the others.
+pub struct Members {
+    pub(super) id: HostId,
+    pub(super) addresses: OwnAddresses,
+    pub(super) port: Port,
+    pub(super) seeds: Seeds,
+    pub(super) gossip: Arc<Instance>,
+    /// What this host advertises.
+    pub(super) this: Member,
+    /// What the other hosts advertise.
+    pub(super) replicas: Replicas,
+    pub(super) known: KnownHosts,
+    /// The hosts that were alive at the last call of [`Members::update_alive`].
+    alive: BTreeSet<SocketAddr>,
+}
+
+impl Members {
+    /// Starts the gossip between the hosts, and contacts the seeds. `wake` is notified when another host has changed.
+    pub(super) async fn start(
+        datagrams: impl Datagrams,
+        addresses: OwnAddresses,
+        config: &Config,
+        id: HostId,
+        known: KnownHosts,
+        wake: Arc<Notify>,
+    ) -> anyhow::Result<Self> {
+        let address = addresses.advertised();
+        let port = Port::start(datagrams, address, config.keys.clone())?;
+        let gossip = Arc::new(Instance::start(&port, 0, address, wake).await?);
+        let seeds = Seeds::contact(config.seeds.clone(), addresses.outside, gossip.clone());
+
+        let version = Some(env!("CARGO_PKG_VERSION").to_owned());
+        let record = HostRecord { name: config.name.clone(), epoch: 1, id: Some(id), version, tunnel: None };
+        let this = Member::new(address, record);
+        Ok(Self { id, addresses, port, seeds, gossip, this, replicas: Replicas::new(), known, alive: BTreeSet::new() })
+    }
+
+    /// Applies the seeds, the keys and the name of a new configuration. Returns whether the name has changed.
+    pub(super) fn reload(&mut self, config: &Config) -> bool {
+        let address = self.addresses.outside;
+        if config.port != address.port() || config.address.is_some_and(|configured| configured != address.ip()) {
+            warn!("`address` and `port` are still {address}: run `systemctl restart overlay-agent` to change them");
+        }
+
+        self.port.set_keys(config.keys.clone());
+        self.seeds.replace(config.seeds.clone());
+        std::mem::replace(&mut self.this.record.name, config.name.clone()) != config.name
+    }
+
+    /// Copies what the other hosts advertise. Returns whether it has changed.
+    pub(super) async fn read(&mut self) -> bool {
+        let generation = self.gossip.generation();
+        self.gossip.read(|states| self.replicas.copy_hosts(states, generation)).await
+    }
+
+    /// Sends what this host advertises to the others.
+    pub(super) async fn write(&self) {
+        let written = self.gossip.write(&self.this.encode()).await;
+        self.gossip.push(&written, self.others().map(|host| host.address));
+    }
+
+    /// Takes a higher epoch than that of this host's previous process. Returns whether it was not higher yet.
+    pub(super) fn raise_epoch(&mut self) -> bool {
+        let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
+        let is_behind = previous >= self.this.record.epoch;
+        if is_behind {
+            self.this.record.epoch = previous + 1;
+        }
+        is_behind
+    }
+
+    /// Notes which hosts are alive. Returns those that were not before, or `None` if nothing has changed.
+    pub(super) fn update_alive(&mut self) -> Option<Vec<SocketAddr>> {
+        let alive = self.others().map(|host| host.address).filter(|address| self.replicas.is_alive(*address)).collect();
+        let before = std::mem::replace(&mut self.alive, alive);
+        (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
+    }
+
+    /// Remembers the live hosts, and the absent ones that they advertise. The live host with the lowest id advertises the
+    /// absent hosts, because gossip forgets them. Returns whether this host has to advertise others than before.
+    pub(super) fn remember(&mut self) -> bool {
+        let Self { id, this, replicas, known, port, .. } = self;
+        let alive: Vec<&Member> = replicas.live_hosts(this).collect();
+
+        alive.iter().for_each(|host| known.add_live(host));
+        for absent in alive.iter().flat_map(|host| &host.absent) {
+            // A previous installation on this host does not return.
+            if absent.id != Some(*id) && !absent.is_replaced_by(this.address, &this.record.name) {
+                known.add_absent(absent);
+            }
+        }
+        known.remove_previous_addresses(*id, &alive);
+
+        // In a large cluster, two hosts may know each other only through others for minutes.
+        for host in alive.iter().filter(|host| !port.statistics().authenticated.contains(&host.address)) {
+            port.greet(host.address);
+        }
+
+        let has_lowest_id = alive.iter().filter_map(|host| host.record.id).all(|other_id| other_id > *id);
+        let absent = if has_lowest_id { known.absent() } else { Vec::new() };
+        known.expire();
+        std::mem::replace(&mut this.absent, absent) != this.absent
+    }
+
+    /// Forgets the previous addresses of hosts whose address has changed. Returns whether there were any.
+    ///
+    /// Such a host may still answer pings there. It is replaced only when `is_complete` says that all its endpoints have
+    /// arrived, so that its containers stay connected.
+    pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
+        let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
+        let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
+        let moved = self.others().filter(|host| host.record.id.is_some_and(|id| ids.contains(&id)));
+        let previous: Vec<SocketAddr> =
+            moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
+
+        previous.iter().for_each(|address| self.replicas.forget(*address));
+        !previous.is_empty()
+    }
+
+    /// The input of this host's claims.
+    pub(super) fn competition(&self) -> Competition<'_> {
+        Competition { own_id: self.id, own_address: self.this.address, rivals: &self.known, unix_time: unix_time() }
+    }
+
+    /// Whether the agent was started a moment ago, so that other hosts may not have answered yet.
+    pub(super) fn is_starting(&self) -> bool {
+        self.gossip.age() < ANSWER_TIMEOUT
+    }
+
+    /// All other hosts that are not forgotten.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.replicas.hosts().filter(|host| host.address != self.this.address)
+    }
+
+    /// Whether any host has received a heartbeat of a host lately. If not, its containers may still run.
+    pub(crate) fn is_alive(&self, host: &Member) -> bool {
+        self.replicas.is_alive(host.address)
+    }
+
+    /// The time since any host has received a heartbeat of a host.
+    pub(crate) fn heartbeat_age(&self, host: &Member) -> Duration {
+        self.replicas.heartbeat_age(host.address)
+    }
+
+    /// The address of another host in the tunnels, if both have WireGuard.
+    pub(crate) fn tunnel_address_of(&self, host: &Member) -> Option<IpAddr> {
+        let has_tunnels = self.this.record.tunnel.is_some() && host.record.tunnel.is_some();
+        host.record.id.filter(|_| has_tunnels).map(|id| tunnel_address(id).into())
+    }
+
+    /// The hosts that are down since the last day.
+    pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
+        self.known.iter().filter(|host| {
+            let is_listed = !self.is_starting() && unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+            is_listed && !self.others().any(|member| member.address == host.address)
+        })
+    }
+
+    /// The hosts that the next process on this host must know.
+    pub(crate) fn hosts_to_save(&self) -> Vec<KnownHost> {
+        self.known.to_saved()
+    }
+
+    /// How the cluster defines a network, if any other host has it.
+    pub(crate) fn find_network(&self, name: &str) -> Option<SharedNetwork> {
+        let claimed = self.known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network);
+        claimed.filter(|network| network.name == name).min().cloned().or_else(|| {
+            let mut networks = self.others().flat_map(|host| &host.networks);
+            let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
+            Some(SharedNetwork::new(*vni, &record.definition))
+        })
+    }
+
+    /// Whether a host has sent a datagram to this one with a key that is still valid. Shortly after the start, it may have
+    /// sent it to the previous process.
+    pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
+        let statistics = self.port.statistics();
+        statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)
+    }
+
+    /// The addresses of the seeds, in the order of the configuration.
+    pub(crate) fn seed_addresses(&self) -> Vec<SocketAddr> {
+        self.seeds.addresses()
+    }
+
+    /// What has been sent, received and refused until now.
+    pub(crate) fn statistics(&self) -> Statistics {
+        self.port.statistics().clone()
+    }
+}

@@ -1,0 +1,220 @@
+//! The networks whose endpoints this host receives and advertises. Each has a gossip instance of its own.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::claims::Claims;
+use super::ingress::ingress_subnet;
+use super::instance::Instance;
+use super::members::Members;
+use super::merge::number_endpoints;
+use super::records::{Endpoints, Member, NetworkRecord, encode};
+use super::usage::{ClusterAddresses, Usage};
+use super::view::View;
+use crate::networks::{LocalNetwork, LocalNetworks, Vni};
+
+/// How long this host waits for the state of the others before it advertises its own.
+///
+/// It needs their state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too, and which
+/// numbers they had before the agent was restarted.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long this host receives the endpoints of a network in which it has no container yet.
+const VISIT_TIME: Duration = Duration::from_secs(10);
+/// How long an admitted container may need until the kernel shows it. If it does not, its ADD has failed.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
+const MAX_ASKED_HOSTS: usize = 3;
+
+/// The subscriptions of this host.
+pub(super) struct Subscriptions {
+    pub(super) networks: BTreeMap<Vni, Subscription>,
+    /// Whether the networks of this host were read. If not within [`JOIN_TIMEOUT`], it has none.
+    pub(super) is_published: bool,
+    /// Notified when another host has changed its endpoints.
+    wake: Arc<Notify>,
+}
+
+/// A network whose endpoints this host receives.
+pub(super) struct Subscription {
+    pub(super) gossip: Instance,
+    pub(super) local: LocalNetwork,
+    /// Whether this host only receives endpoints, because its first container is about to be connected.
+    pub(super) is_visitor: bool,
+    /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
+    pub(super) has_joined: bool,
+    /// When the endpoints of all its hosts were last known.
+    complete: Instant,
+    /// When the containers were admitted that are not in `local` yet, the earliest first.
+    admitted: VecDeque<Instant>,
+}
+
+impl Subscriptions {
+    pub(super) const fn new(wake: Arc<Notify>) -> Self {
+        Self { networks: BTreeMap::new(), is_published: false, wake }
+    }
+
+    /// The networks that exist on this host.
+    pub(super) fn local(&self) -> impl Iterator<Item = (&Vni, &Subscription)> {
+        self.networks.iter().filter(|(_, network)| !network.is_visitor)
+    }
+
+    /// Whether the endpoints of any network have not arrived yet.
+    pub(super) fn is_joining(&self) -> bool {
+        self.networks.values().any(|network| !network.has_joined)
+    }
+
+    /// Whether all endpoints that a host has in these networks have arrived.
+    pub(super) fn has_all_endpoints_of(&self, host: &Member) -> bool {
+        host.networks.keys().all(|vni| !self.networks.contains_key(vni) || host.endpoints.contains_key(vni))
+    }
+
+    /// Begins to receive the endpoints of a network.
+    pub(super) async fn visit(&mut self, vni: Vni, local: LocalNetwork, members: &Members) -> anyhow::Result<()> {
+        let gossip = Instance::start(&members.port, vni, members.this.address, self.wake.clone()).await?;
+        let (complete, admitted) = (Instant::now(), VecDeque::new());
+        self.networks
+            .insert(vni, Subscription { gossip, local, is_visitor: true, has_joined: false, complete, admitted });
+        Ok(())
+    }
+
+    /// Leaves the networks that `keeps` does not select, unless their first container is being connected.
+    pub(super) fn retain(&mut self, members: &mut Members, keeps: impl Fn(Vni, &Subscription) -> bool) {
+        self.networks.retain(|vni, network| {
+            let stays = keeps(*vni, network) || (network.is_visitor && network.gossip.age() < VISIT_TIME);
+            if !stays {
+                members.replicas.remove_endpoints(*vni);
+            }
+            stays
+        });
+    }
+
+    /// Replaces the networks and endpoints of this host.
+    pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<()> {
+        self.retain(members, |vni, _| networks.contains_key(&vni));
+
+        for (&vni, local) in networks {
+            if !self.networks.contains_key(&vni) {
+                self.visit(vni, local.clone(), members).await?;
+            }
+            let Some(network) = self.networks.get_mut(&vni) else { continue };
+
+            let connected = local.endpoints.iter().filter(|(mac, endpoint)| {
+                let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
+                !(had_addresses || endpoint.addresses.is_empty() || endpoint.is_gateway())
+            });
+            let connected = connected.count().min(network.admitted.len());
+            network.admitted.drain(..connected);
+            network.local.clone_from(local);
+            network.is_visitor = false;
+        }
+        self.is_published = true;
+        Ok(())
+    }
+
+    /// Notes that a container is about to get a free address.
+    pub(super) fn note_admission(&mut self, vni: Vni) {
+        if let Some(network) = self.networks.get_mut(&vni) {
+            network.admitted.retain(|time| time.elapsed() < CONNECT_TIMEOUT);
+            network.admitted.push_back(Instant::now());
+        }
+    }
+
+    /// The addresses of a network that are in use.
+    pub(super) fn usage<'a>(&'a self, vni: Vni, members: &'a Members, view: &'a View) -> Usage<'a> {
+        let network = self.networks.get(&vni);
+        let admitted = network.into_iter().flat_map(|network| &network.admitted);
+        Usage {
+            local: network.map(|network| &network.local),
+            admitted: admitted.filter(|time| time.elapsed() < CONNECT_TIMEOUT).count(),
+            cluster: match view.addresses.get(&vni) {
+                Some(index) => ClusterAddresses::Index(index),
+                None => ClusterAddresses::Hosts(members.others().filter_map(|host| host.endpoints.get(&vni)).collect()),
+            },
+        }
+    }
+
+    /// Copies the endpoints of all hosts, or only of those that have advertised a change, and adds them to `view`.
+    pub(super) async fn read(&mut self, of_all_hosts: bool, members: &mut Members, view: &mut View) {
+        for (&vni, network) in &mut self.networks {
+            let changed_hosts = network.gossip.take_changed_hosts();
+            if changed_hosts.is_empty() && !of_all_hosts {
+                continue;
+            }
+
+            let only = Some(&changed_hosts).filter(|_| !of_all_hosts);
+            let progress = network.gossip.read(|states| members.replicas.copy_endpoints(vni, states, only)).await;
+            for (address, changed) in &progress.changed {
+                let host = members.replicas.get(*address).filter(|_| *address != members.this.address);
+                let applied = host.and_then(|host| view.apply_remote(vni, host, changed, &network.local));
+                view.is_outdated |= applied.is_none();
+            }
+
+            if of_all_hosts {
+                network.ask_for_endpoints(&progress.missing);
+            }
+        }
+    }
+
+    /// Exchanges endpoints with a host now.
+    pub(super) fn gossip_with(&self, host: &Member) {
+        for network in host.networks.keys().filter_map(|vni| self.networks.get(vni)) {
+            network.gossip.gossip(host.address);
+        }
+    }
+
+    /// What the other hosts must know about the networks of this one.
+    pub(super) fn records(&self, claims: &Claims) -> BTreeMap<Vni, NetworkRecord> {
+        let records = self.local().map(|(vni, Subscription { local, gossip, .. })| {
+            let record = NetworkRecord {
+                definition: local.definition.clone(),
+                vtep: local.vtep,
+                gateways: local.gateways().collect(),
+                generation: gossip.generation(),
+                ingress: claims.get(*vni).and_then(ingress_subnet),
+            };
+            (*vni, record)
+        });
+        records.collect()
+    }
+
+    /// Sends the endpoints of this host to the other hosts of each network that it has joined.
+    pub(super) async fn write(&self, members: &mut Members, view: &mut View) {
+        members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
+
+        for (vni, network) in self.local().filter(|(_, network)| network.has_joined) {
+            let processes = [&members.this].into_iter().chain(members.replicas.get(members.this.address));
+            let previous: Vec<&Endpoints> = processes.filter_map(|host| host.endpoints.get(vni)).collect();
+            let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();
+            let endpoints = number_endpoints(&network.local, &previous, &remote);
+
+            let written = network.gossip.write(&encode("", &endpoints).collect()).await;
+            let receivers = members.others().filter(|host| host.networks.contains_key(vni));
+            network.gossip.push(&written, receivers.map(|host| host.address));
+
+            let advertised = members.this.endpoints.entry(*vni).or_default();
+            view.apply_local(*vni, advertised, &endpoints);
+            *advertised = endpoints;
+        }
+    }
+}
+
+impl Subscription {
+    /// Asks some of the hosts whose endpoints are `missing`, and joins the network when none are.
+    fn ask_for_endpoints(&mut self, missing: &[SocketAddr]) {
+        if missing.is_empty() {
+            self.complete = Instant::now();
+        }
+        if !self.has_joined || self.complete.elapsed() >= WRITE_TIMEOUT {
+            missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
+        }
+        self.has_joined |= missing.is_empty() || self.gossip.age() >= JOIN_TIMEOUT;
+    }
+}

@@ -1,0 +1,86 @@
+//! Which addresses of a network are in use.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use model::Mac;
+
+use super::records::Endpoints;
+use crate::networks::LocalNetwork;
+
+/// The used addresses of one network.
+pub(super) struct Usage<'a> {
+    /// The network on this host, if it exists.
+    pub(super) local: Option<&'a LocalNetwork>,
+    /// How many containers were admitted that the kernel does not show yet.
+    pub(super) admitted: usize,
+    pub(super) cluster: ClusterAddresses<'a>,
+}
+
+/// Where the addresses of the other hosts are found.
+pub(super) enum ClusterAddresses<'a> {
+    /// In the index of all addresses, with those of this host.
+    Index(&'a HashSet<IpAddr>),
+    /// In the endpoints of each host, because there is no index.
+    Hosts(Vec<&'a Endpoints>),
+}
+
+impl Usage<'_> {
+    /// The address of this host's bridge in a subnet.
+    pub(super) fn gateway(&self, subnet: IpNet) -> Option<IpAddr> {
+        self.local?.gateways().find(|address| subnet.contains(address))
+    }
+
+    /// The MAC address of this host's gateway, which its containers remember.
+    pub(super) fn gateway_mac(&self) -> Option<Mac> {
+        let (mac, _) =
+            self.local?.endpoints.iter().find(|(mac, endpoint)| endpoint.is_gateway() && mac.is_of_gateway())?;
+        Some(*mac)
+    }
+
+    /// The addresses in a host subnet that containers on other hosts have.
+    pub(super) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
+        let mut addresses: Vec<IpAddr> = match &self.cluster {
+            // The network may have many thousands.
+            ClusterAddresses::Index(index) if capacity(subnet) < index.len() as u128 => {
+                subnet.hosts().filter(|address| index.contains(address)).collect()
+            }
+            ClusterAddresses::Index(index) => {
+                index.iter().copied().filter(|address| subnet.contains(address)).collect()
+            }
+            ClusterAddresses::Hosts(hosts) => {
+                let records = hosts.iter().flat_map(|endpoints| endpoints.values());
+                let addresses = records.flat_map(|record| record.endpoint.addresses.iter().copied());
+                return addresses.filter(|address| subnet.contains(address)).collect();
+            }
+        };
+
+        addresses.retain(|address| !self.local_addresses().any(|local| local == *address));
+        addresses
+    }
+
+    /// Number of addresses of a host subnet that no endpoint has.
+    pub(super) fn count_free(&self, subnet: IpNet) -> u128 {
+        let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
+        capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)
+    }
+
+    /// Number of addresses that may have been assigned although the kernel does not show them yet.
+    pub(super) fn count_pending(&self) -> u128 {
+        // The bridge gets its address with the first container.
+        let lacks_gateway = self.local.is_none_or(|network| network.gateways().next().is_none());
+        self.admitted as u128 + u128::from(lacks_gateway)
+    }
+
+    fn local_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let endpoints = self.local.into_iter().flat_map(|network| network.endpoints.values());
+        endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied())
+    }
+}
+
+/// Number of addresses of a host subnet that endpoints can have, with the gateway.
+pub(super) fn capacity(subnet: IpNet) -> u128 {
+    let bits = u32::from(subnet.max_prefix_len() - subnet.prefix_len());
+    1_u128.checked_shl(bits).unwrap_or(u128::MAX).saturating_sub(2)
+}

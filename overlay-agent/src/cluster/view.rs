@@ -1,0 +1,99 @@
+//! The endpoints of all hosts, merged for the kernel. A change of one endpoint is applied without a look at the others.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::IpAddr;
+
+use super::members::Members;
+use super::merge::merge;
+use super::records::{ChangedEndpoints, Endpoints, Member, changed_endpoints};
+use crate::networks::{EndpointChanges, LocalNetwork, RemoteEndpoint, RemoteNetworks, Vni};
+use crate::problem::Problem;
+
+/// What has changed in the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Changes {
+    /// Anything.
+    #[default]
+    All,
+    /// Only these endpoints of other hosts.
+    Endpoints(EndpointChanges),
+}
+
+/// The merged endpoints.
+#[derive(Default)]
+pub(super) struct View {
+    pub(super) remote: RemoteNetworks,
+    /// The IP addresses of all endpoints of a network. Missing if two have the same, so that each change needs a merge.
+    pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
+    /// Contradictions between the hosts.
+    pub(super) problems: BTreeSet<Problem>,
+    /// What has changed since the agent last took it.
+    pub(super) changes: Changes,
+    /// Whether all hosts must be merged again.
+    pub(super) is_outdated: bool,
+}
+
+impl View {
+    /// Merges the endpoints of all hosts.
+    pub(super) fn rebuild(&mut self, members: &Members) {
+        *self = Self::default();
+        let other_hosts: Vec<&Member> = members.others().collect();
+        for (&vni, network) in &members.this.networks {
+            let merged = merge(vni, network, &members.this, &other_hosts);
+            self.remote.insert(vni, merged.remote);
+            self.addresses.extend(merged.addresses.map(|addresses| (vni, addresses)));
+            self.problems.extend(merged.problems);
+        }
+    }
+
+    /// Applies changed endpoints of another host. `None` if that needs a rebuild, because the host is not in the view, or
+    /// two endpoints have the same address.
+    pub(super) fn apply_remote(
+        &mut self,
+        vni: Vni,
+        host: &Member,
+        changed: &ChangedEndpoints,
+        local: &LocalNetwork,
+    ) -> Option<()> {
+        let (remote, addresses) = (self.remote.get_mut(&vni)?, self.addresses.get_mut(&vni)?);
+        let vtep = host.networks.get(&vni)?.vtep;
+        let endpoints = host.endpoints.get(&vni).filter(|_| remote.vteps.contains(&vtep))?;
+        let is_mac_taken = changed.iter().any(|(mac, previous)| {
+            local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
+        });
+        if is_mac_taken || !replace_addresses(changed, endpoints, addresses) {
+            return None;
+        }
+
+        for mac in changed.keys() {
+            let previous = match endpoints.get(mac) {
+                Some(record) => {
+                    remote.endpoints.insert(*mac, RemoteEndpoint { vtep, endpoint: record.endpoint.clone() })
+                }
+                None => remote.endpoints.remove(mac),
+            };
+            if let Changes::Endpoints(changes) = &mut self.changes {
+                changes.entry((vni, *mac)).or_insert(previous);
+            }
+        }
+        Some(())
+    }
+
+    /// Applies a change of this host's endpoints.
+    pub(super) fn apply_local(&mut self, vni: Vni, old: &Endpoints, new: &Endpoints) {
+        let changed = changed_endpoints(old, new);
+        let is_unique = self.remote.get(&vni).zip(self.addresses.get_mut(&vni)).is_some_and(|(remote, addresses)| {
+            !changed.keys().any(|mac| remote.endpoints.contains_key(mac)) && replace_addresses(&changed, new, addresses)
+        });
+        self.is_outdated |= !is_unique;
+    }
+}
+
+/// Replaces the addresses of changed endpoints by their new ones. Returns whether no other endpoint has one of them.
+fn replace_addresses(changed: &ChangedEndpoints, new: &Endpoints, addresses: &mut HashSet<IpAddr>) -> bool {
+    for address in changed.values().flatten().flat_map(|record| &record.endpoint.addresses) {
+        addresses.remove(address);
+    }
+    let mut added = changed.keys().filter_map(|mac| new.get(mac)).flat_map(|record| &record.endpoint.addresses);
+    added.all(|address| addresses.insert(*address))
+}

@@ -1,0 +1,44 @@
+//! What identifies a host: its id and its addresses.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+/// A number that a host chooses once, and keeps when its address changes.
+pub type HostId = u64;
+
+/// The first half of all WireGuard addresses: a /64 of the unique local addresses (RFC 4193), the same in all clusters.
+const PREFIX: u128 = 0xfd63_6e6d << 96;
+
+/// The address of a host in the WireGuard tunnels.
+pub(crate) fn tunnel_address(host: HostId) -> Ipv6Addr {
+    Ipv6Addr::from_bits(PREFIX | u128::from(host))
+}
+
+/// Whether an address is that of a host in the WireGuard tunnels.
+pub(crate) fn is_tunnel_address(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.to_bits() >> 64 == PREFIX >> 64)
+}
+
+/// The addresses of this host's agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnAddresses {
+    /// The address of the host, and the UDP port.
+    pub outside: SocketAddr,
+    /// Its address in the WireGuard tunnels, if it has any.
+    pub tunnel: Option<IpAddr>,
+    /// Whether the host is behind NAT.
+    pub is_behind_nat: bool,
+}
+
+impl From<SocketAddr> for OwnAddresses {
+    fn from(outside: SocketAddr) -> Self {
+        Self { outside, tunnel: None, is_behind_nat: false }
+    }
+}
+
+impl OwnAddresses {
+    /// The address by which the other agents know this one.
+    pub(crate) fn advertised(&self) -> SocketAddr {
+        let tunnel = self.tunnel.filter(|_| self.is_behind_nat);
+        SocketAddr::new(tunnel.unwrap_or(self.outside.ip()), self.outside.port())
+    }
+}
