@@ -20,6 +20,8 @@ const NOT_STATE: &[&str] = &[
     "/run/cnm-dns.lock",
     "/run/cnm-networks.lock",
     "/run/.cnm-tests-",
+    // The agent rewrites it on a timer.
+    "/var/lib/cni/overlay-agent/hosts.",
 ];
 
 /// Keys that change by themselves, or that are different after a link was created again.
