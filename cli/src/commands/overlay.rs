@@ -43,6 +43,10 @@ fn text(status: &Status, style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
         style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION"], &hosts);
+    if let Some(version) = &status.version {
+        text += &format!("overlay-agent of this host: {}\n", escape_control_characters(version));
+    }
+
     let endpoints =
         status.networks.iter().flat_map(|network| network.endpoints.iter().map(|one| endpoint_row(one, network)));
     let endpoints: Vec<_> = endpoints.collect();

@@ -12,7 +12,7 @@ use libcni::container;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, lock_network};
 use linux::Linux;
-use model::{LockMode, OVERLAY_AGENT_FOLDER, Owner};
+use model::{LockMode, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Owner};
 
 use crate::cluster;
 use crate::prune::{PruneOptions, Pruner, Report};
@@ -90,7 +90,9 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
         .map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", network.file.display())))?;
     if let Some(SharedNetwork { vni, .. }) = cluster::definition(network) {
         // `overlay-agent` notices it, and releases this host's subnet. Ignore errors: the file exists only with an agent.
-        let _ = fs::remove_file(Path::new(OVERLAY_AGENT_FOLDER).join(format!("{vni}.json")));
+        for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER] {
+            let _ = fs::remove_file(Path::new(directory).join(format!("{vni}.json")));
+        }
     }
 
     // If `cnm` is killed here, `cnm prune` deletes the links.
