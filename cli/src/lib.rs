@@ -81,6 +81,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     if command.is_change() {
         prepare_change()?;
     }
+
     match command {
         NetworkCommand::Create(arguments) => network::create(runtime, arguments),
         NetworkCommand::Rm(arguments) => {

@@ -78,6 +78,7 @@ impl Style {
                 *column = (*column).max(width(cell));
             }
         }
+
         let mut text = String::new();
         let mut add_line = |cells: &[String], style_of: &dyn Fn(usize, &str) -> String| {
             for (column, cell) in cells.iter().enumerate() {
@@ -91,6 +92,7 @@ impl Style {
             }
             text.push('\n');
         };
+
         add_line(headings, &|_, heading| self.bold(heading));
         for row in rows {
             add_line(row.as_ref(), &|column, cell| match column {

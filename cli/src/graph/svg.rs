@@ -43,6 +43,7 @@ fn draw_network(body: &mut String, network: &Network, top: usize) -> usize {
     let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", LINE_CHARACTERS));
     lines.extend(ports.map(|line| ("", line)));
     lines.extend(problem_lines(&network.problems, LINE_CHARACTERS));
+
     let mut content = String::new();
     let mut y = draw_lines(&mut content, &lines, 2 * GAP, top + 4) + GAP;
     for row in network.containers.chunks(COLUMNS) {
@@ -58,6 +59,7 @@ fn draw_network(body: &mut String, network: &Network, top: usize) -> usize {
     if let Some(more) = network.more_text() {
         y = draw_lines(&mut content, &[("", more)], 2 * GAP, y - GAP / 2) + GAP;
     }
+
     draw_box(body, "network", &network.problems, [GAP, top, WIDTH - 2 * GAP, y - top]);
     body.push_str(&content);
     y

@@ -34,12 +34,14 @@ fn draw_network(network: &Network, style: Style) -> String {
         text.push_str(format!("{name}  {line}").trim_end());
         text.push('\n');
     }
+
     let more = network.more_text();
     let problem_bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
     for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - 3)) {
         text.push_str(&format!("{problem_bar}{line}\n"));
     }
     text.push_str(&problems(&network.problems, problem_bar, style));
+
     let width = network.containers.iter().map(|container| fit(&container.name, NAME_WIDTH).chars().count()).max();
     for (number, container) in network.containers.iter().enumerate() {
         let is_last = number + 1 == network.containers.len() && more.is_none();

@@ -45,6 +45,7 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let weekday = WEEKDAYS.get(usize::try_from(unix_seconds(time).div_euclid(86_400).rem_euclid(7)).ok()?)?;
     let (two_digits, hour_of_12) = (|number: usize| format!("{number:02}"), (hour + 11) % 12 + 1);
     let noon = if hour < 12 { "AM" } else { "PM" };
+
     let texts = [
         ("January", *month_name),
         ("Jan", &month_name[..3]),
@@ -67,6 +68,7 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     for (padded, number) in [("01", month), ("02", day), ("03", hour_of_12), ("04", minute), ("05", second)] {
         parts.extend([(padded, two_digits(number)), (&padded[1..], number.to_string())]);
     }
+
     let mut printed = String::new();
     while let Some(letter) = layout.chars().next() {
         let (part, text) = match parts.iter().find(|(part, _)| layout.starts_with(part)) {

@@ -118,6 +118,7 @@ fn remove_entries(
         remove(&mut network.file);
         folder.write(name, &network)?;
     }
+
     let mut requests = Vec::new();
     for tag in folder.list_sandboxes()? {
         if is_removed(&tag) {
@@ -125,6 +126,7 @@ fn remove_entries(
             requests.push(format!("update {tag}"));
         }
     }
+
     if folder.list_networks()?.is_empty() {
         upgrade::stop_aardvark(&folder)?;
         folder::remove(&folder.log())?;
