@@ -50,6 +50,14 @@ impl NormalizedState {
         }
     }
 
+    /// Adds the order of a sandbox's default routes, which decides between routes with the same metric.
+    #[track_caller]
+    pub fn add_order_of_default_routes(&mut self, title: &str, sandbox: &Sandbox) {
+        let routes = sandbox.routes().into_iter().filter(|route| route.to == "default");
+        let order: Vec<String> = routes.map(|route| format!("{} {}", route.via, route.device)).collect();
+        self.0.insert(format!("{title}: {} order of default routes", sandbox.name()), order.join(", "));
+    }
+
     /// The keys whose values differ, with both values.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<(String, String)> {

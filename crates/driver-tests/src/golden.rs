@@ -203,7 +203,9 @@ fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKern
 fn write_section<T: Debug>(text: &mut String, title: &str, resources: &[T]) {
     writeln!(text, "{title}").unwrap();
     for resource in resources {
-        writeln!(text, "  {resource:?}").unwrap();
+        // Few routes have these fields.
+        let line = format!("{resource:?}").replace(" onlink: false,", "").replace(" source: None, link", " link");
+        writeln!(text, "  {line}").unwrap();
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Entry {
 
 fn entry(kind: Type, dst: IpNet, link: u32, scope: u8, priority: u32, added_at: u32) -> Entry {
     let table = if kind == Type::Unicast { TABLE_MAIN } else { TABLE_LOCAL };
-    let route = Route { dst, gateway: None, link, priority, table: Some(table), scope: Some(scope), mtu: 0, advmss: 0 };
+    let route = Route { link, priority, table: Some(table), scope: Some(scope), ..Route::new(dst, None) };
     Entry { kind, route, order: added_at.into() }
 }
 
@@ -74,7 +74,9 @@ fn add_routes_of_addresses_v4(index: u32, device: &Device, entries: &mut Vec<Ent
         {
             let loopback = device.is_loopback;
             let (kind, scope) = if loopback { (Type::Local, SCOPE_HOST) } else { (Type::Unicast, SCOPE_LINK) };
-            add_once(entries, entry(kind, IpNet::V4(address.net.trunc()), index, scope, 0, added_at));
+            let mut subnet = entry(kind, IpNet::V4(address.net.trunc()), index, scope, 0, added_at);
+            subnet.route.source = Some(own.addr());
+            add_once(entries, subnet);
         }
     }
 }
@@ -240,7 +242,7 @@ impl Namespace {
             }
             return device.map(|_| ()).ok_or((ENODEV, "Failed to get in_dev"));
         }
-        let Some(gateway) = route.gateway else {
+        let Some(gateway) = route.gateway.filter(|_| !route.onlink) else {
             let device = device.ok_or((ENODEV, ""))?;
             return if device.up { Ok(()) } else { Err((ENETDOWN, "Device for nexthop is not up")) };
         };
@@ -264,7 +266,7 @@ impl Namespace {
         if !device.mtu_allows_ipv6() {
             return Err((ENODEV, ""));
         }
-        if let Some(IpAddr::V6(gateway)) = route.gateway {
+        if let Some(IpAddr::V6(gateway)) = route.gateway.filter(|_| !route.onlink) {
             self.check_gateway_v6(gateway, route.link, table)?;
         }
         if self.ipv6_is_off(device) {

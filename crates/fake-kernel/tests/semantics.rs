@@ -53,7 +53,7 @@ fn add_address(memory: &mut FakeKernel, netns: Netns, link: &str, net: &str) -> 
 fn add_route(memory: &mut FakeKernel, netns: Netns, link: &str, dst: &str, gateway: Option<&str>) -> Result<(), i32> {
     let link = memory.link(netns, &name(link)).unwrap().map_or(99, |link| link.index);
     let (dst, gateway) = (dst.parse().unwrap(), gateway.map(|gateway| gateway.parse().unwrap()));
-    let route = Route { dst, gateway, link, priority: 0, table: None, scope: None, mtu: 0, advmss: 0 };
+    let route = Route { link, ..Route::new(dst, gateway) };
     one(memory, netns, Change::AddRoute(route))
 }
 

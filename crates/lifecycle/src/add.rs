@@ -1,10 +1,10 @@
 //! ADD: creates the network, the endpoint's link, asks for addresses, configures the rest, and returns the result.
 
-use cni::{AddResult, Error};
+use cni::{AddResult, Error, Request};
 use model::{Change, Driver, Endpoint, Family, Link, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
 
 use crate::errors::after_cleanup;
-use crate::resources::{self, firewall};
+use crate::resources::{self, firewall, route};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs, del, endpoint, report};
 
@@ -14,12 +14,13 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// The cause. Nothing of this endpoint is left then, or the details say what could not be removed.
     pub fn add(&self, kernel: &mut dyn LockableKernel, owner: &Owner, sandbox: &str) -> Result<AddResult, Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, request } = *self;
         let description = driver.endpoint(owner, kernel.random_mac());
         let network = driver.network();
         let mut state = CallState::default();
         let link = endpoint::create(kernel, &mut state, &network, owner, description.link.as_ref())?;
-        let attachment = Attachment { driver, network: &network, endpoint: &description, owner, sandbox, link };
+        let attachment =
+            Attachment { driver, network: &network, endpoint: &description, owner, sandbox, link, request };
         let outcome = attachment.configure(kernel, &mut state, ipam);
         outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, owner, link)))
     }
@@ -34,6 +35,7 @@ struct Attachment<'a, D> {
     sandbox: &'a str,
     /// Index of the link, if it is on the host.
     link: Option<u32>,
+    request: Option<&'a Request>,
 }
 
 impl<D: Driver> Attachment<'_, D> {
@@ -53,7 +55,7 @@ impl<D: Driver> Attachment<'_, D> {
             Some(ipam) => ipam.add()?,
             None => AddResult::default(),
         };
-        let join = driver.join(owner, sandbox, lease)?;
+        let mut join = driver.join(owner, sandbox, lease)?;
         if let Some(link) = self.link {
             // Set before the first firewall rule exists: DEL learns from the addresses which rules there can be.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
@@ -75,6 +77,7 @@ impl<D: Driver> Attachment<'_, D> {
         firewall::install(kernel, owner, &intents)?;
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &owner.network, network.lifetime, &join.network)?;
+        route::set_default_metrics(&mut session, self.request, &mut join.endpoint)?;
         resources::create_all(&mut session, &join.endpoint)?;
         if let Some(port) = &join.port {
             wait_for_port(&mut session, port)?;

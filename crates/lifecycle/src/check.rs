@@ -22,7 +22,7 @@ impl<D: Driver> Verbs<'_, D> {
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, .. } = *self;
         if let Some(ipam) = ipam {
             ipam.check()?;
         }

@@ -23,7 +23,7 @@ impl<D: Driver> Verbs<'_, D> {
         owner: &Owner,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
         let endpoint = driver.endpoint(owner, Mac([0; 6]));
         let (first, last) = before_and_after_link(ipam);

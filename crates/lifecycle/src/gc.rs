@@ -15,7 +15,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// Everything that could not be removed.
     pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[Attachment]) -> Result<(), Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
         let owners: Vec<Owner> =
             valid.iter().map(|one| Owner::new(name, one.container_id.as_str(), one.ifname.as_str())).collect();

@@ -2,7 +2,7 @@
 //!
 //! Each object is compared first, and only objects that differ are changed. So connections that work are not interrupted.
 
-use cni::{AddResult, Code, Error, Interface};
+use cni::{AddResult, Code, Error, Interface, Request};
 use model::{
     Driver, Endpoint, HostLock, Intent, Join, Kernel, LinkKind, LinkSpec, LockMode, LockableKernel, Mac, Netns,
     Network, Owner, OwnerTag, SharedResource, leaving_group,
@@ -12,7 +12,7 @@ use crate::check::{recorded_interface, recorded_mac, rename_link, required_resul
 use crate::del;
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{DRIFT, after_cleanup};
-use crate::resources::{self, firewall};
+use crate::resources::{self, firewall, route};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
 
@@ -29,12 +29,12 @@ impl<D: Driver> Verbs<'_, D> {
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, request } = *self;
         let previous = &required_result(driver, owner, previous)?;
         let inner = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
         let endpoint = driver.endpoint(owner, recorded_mac(inner).unwrap_or(Mac([0; 6])));
         let join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, inner };
+        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, inner, request };
         attached.check_exists(kernel)?;
         if let Some(ipam) = ipam {
             reserve_addresses(ipam, previous)?;
@@ -59,6 +59,7 @@ struct Attached<'a> {
     previous: &'a AddResult,
     /// The interface of the sandbox in the result.
     inner: Option<&'a Interface>,
+    request: Option<&'a Request>,
 }
 
 impl Attached<'_> {
@@ -87,6 +88,7 @@ impl Attached<'_> {
         firewall::repair(kernel, owner, &intents)?;
         let session = &mut Session::new(kernel, &mut state);
         resources::repair_all_shared(session, &owner.network, network.lifetime, &join.network)?;
+        route::set_missing_default_metrics(session, self.request, &mut joined)?;
         resources::repair_all(session, &joined)
     }
 

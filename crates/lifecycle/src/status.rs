@@ -33,7 +33,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
     pub fn status(&self, kernel: &mut dyn Kernel, problems: Problems) -> Result<(), Error> {
-        let Self { driver, ipam } = *self;
+        let Self { driver, ipam, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
         let (network, endpoint) = (driver.network(), driver.endpoint(&Owner::new("", "", ""), Mac([0; 6])));
         report(problems, check_links(kernel, &network, endpoint.link.as_ref()))?;

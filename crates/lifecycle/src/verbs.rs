@@ -1,17 +1,27 @@
 //! The verbs of a driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in a module of its own.
 
+use cni::Request;
+
 use crate::Ipam;
 
 /// A driver and its IPAM plugin, for one call.
 pub struct Verbs<'a, D> {
     pub(crate) driver: &'a D,
     pub(crate) ipam: Option<&'a dyn Ipam>,
+    pub(crate) request: Option<&'a Request>,
 }
 
 impl<'a, D> Verbs<'a, D> {
     /// The verbs of `driver`. `ipam` is `None` if the network has no addresses.
     #[must_use]
     pub const fn new(driver: &'a D, ipam: Option<&'a dyn Ipam>) -> Self {
-        Self { driver, ipam }
+        Self { driver, ipam, request: None }
+    }
+
+    /// Lets the request decide whether a default route may replace the container's gateway
+    /// ([`model::configuration::may_replace_gateway`]). Without one, the first network stays the gateway.
+    #[must_use]
+    pub const fn with_request(self, request: &'a Request) -> Self {
+        Self { request: Some(request), ..self }
     }
 }

@@ -7,9 +7,9 @@ use model::{DefaultRoute, Family, KernelError, Netns, Route, RouteLookup};
 use netlink::{Attributes, Batch, Message, Netlink, flags, read_u16, read_u32};
 use nix::errno::Errno;
 use nix::libc::{
-    RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PRIORITY, RTA_TABLE,
-    RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE, RTN_LOCAL, RTN_UNICAST, RTN_UNREACHABLE, RTPROT_BOOT, RTPROT_KERNEL,
-    RTPROT_UNSPEC,
+    RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC,
+    RTA_PRIORITY, RTA_TABLE, RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE, RTN_LOCAL, RTN_UNICAST, RTN_UNREACHABLE,
+    RTPROT_BOOT, RTPROT_KERNEL, RTPROT_UNSPEC,
 };
 
 use crate::rtnetlink::{AF_INET6, family, parse_ip};
@@ -19,6 +19,7 @@ use crate::sockets::Sockets;
 const HEADER: usize = 12;
 /// The crate libc does not have it for musl.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
+const RTNH_F_ONLINK: u8 = 4;
 const RTAX_MTU: u16 = 2;
 const RTAX_ADVMSS: u16 = 8;
 
@@ -30,6 +31,9 @@ const FIRST_GLOBAL_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0
 /// Adds a route.
 pub(crate) fn add(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_NEWROUTE, flags::CREATE, route);
+    if let Some(source) = route.source {
+        batch.ip(RTA_PREFSRC, source);
+    }
     if route.mtu != 0 || route.advmss != 0 {
         batch.nest(RTA_METRICS, |metrics| {
             metrics.nonzero_u32(RTAX_MTU, route.mtu);
@@ -61,6 +65,10 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     };
     header[6] = route.scope.unwrap_or(0);
     header[7] = type_of(route.link);
+    if route.onlink {
+        header[8..].copy_from_slice(&u32::from(RTNH_F_ONLINK).to_ne_bytes());
+    }
+
     batch.message(kind, flags::ACK | flags, &header);
     if dst.prefix_len() > 0 {
         batch.ip(RTA_DST, dst.addr());
@@ -116,6 +124,7 @@ pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError>
         request_lookup(&mut batch, to);
         batch.add_flags(flags::ACK);
     }
+
     let mut holder = None;
     let look_up = |message: Message<'_>| match parse_lookup(&message) {
         Some(route) if route.local => holder = Some("the host"),
@@ -139,14 +148,14 @@ fn request_lookup(batch: &mut Batch, to: IpAddr) {
 
 fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     let (header, attributes) = message.parts(RTM_NEWROUTE, HEADER)?;
-    let mut next_hops = next_hops(attributes).into_iter();
-    let (link, gateway) = next_hops.next().unwrap_or_default();
+    let mut next_hops = next_hops(header, attributes).into_iter();
+    let NextHop { link, gateway, .. } = next_hops.next().unwrap_or_default();
     let metrics = attributes.find(RTA_METRICS).map(Attributes::inside);
     Some(RouteLookup {
         local: header[7] == RTN_LOCAL,
         link,
         gateway,
-        others: next_hops.map(|(link, _)| link).collect(),
+        others: next_hops.map(|hop| hop.link).collect(),
         mtu: metrics.and_then(|metrics| metrics.find(RTAX_MTU)).map_or(0, read_u32),
     })
 }
@@ -177,8 +186,8 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
     }
     let family = if header[0] == AF_INET6 { Family::V6 } else { Family::V4 };
     let priority = attributes.find(RTA_PRIORITY).map_or(0, read_u32);
-    let next_hops = next_hops(attributes).into_iter().filter(|&(link, _)| link != 0);
-    next_hops.map(|(link, gateway)| DefaultRoute { link, gateway, family, priority }).collect()
+    let next_hops = next_hops(header, attributes).into_iter().filter(|hop| hop.link != 0);
+    next_hops.map(|NextHop { link, gateway, .. }| DefaultRoute { link, gateway, family, priority }).collect()
 }
 
 /// Parses a route. Returns one value for each next hop that leaves by the link `index`, or one for an unreachable route if it is 0.
@@ -192,15 +201,18 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     if header[7] != type_of(index) || table == u32::from(RT_TABLE_LOCAL) {
         return Vec::new();
     }
+
     let metrics = Attributes::inside(attributes.find(RTA_METRICS).unwrap_or_default());
     // The kernel shows lo as the link of unreachable IPv6 routes.
-    let next_hops = if index == 0 { vec![(0, None)] } else { next_hops(attributes) };
+    let next_hops = if index == 0 { vec![NextHop::default()] } else { next_hops(header, attributes) };
     next_hops
         .into_iter()
-        .filter(|&(link, _)| link == index)
-        .map(|(link, gateway)| Route {
+        .filter(|hop| hop.link == index)
+        .map(|NextHop { link, gateway, onlink }| Route {
             dst,
             gateway,
+            onlink,
+            source: attributes.find(RTA_PREFSRC).and_then(parse_ip),
             link,
             priority: attributes.find(RTA_PRIORITY).map_or(0, read_u32),
             table: Some(table),
@@ -211,18 +223,29 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
         .collect()
 }
 
-/// The next hops of a route: (index of the link, gateway).
-fn next_hops(attributes: Attributes<'_>) -> Vec<(u32, Option<IpAddr>)> {
+/// A next hop of a route.
+#[derive(Default)]
+struct NextHop {
+    /// Index of the link.
+    link: u32,
+    gateway: Option<IpAddr>,
+    onlink: bool,
+}
+
+/// The next hops of a route.
+fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHop> {
     let Some(mut rest) = attributes.find(RTA_MULTIPATH) else {
         let link = attributes.find(RTA_OIF).map_or(0, read_u32);
-        return vec![(link, attributes.find(RTA_GATEWAY).and_then(parse_ip))];
+        let onlink = read_u32(&header[8..]) & u32::from(RTNH_F_ONLINK) != 0;
+        return vec![NextHop { link, gateway: attributes.find(RTA_GATEWAY).and_then(parse_ip), onlink }];
     };
+
     let mut next_hops = Vec::new();
     // Each is a `struct rtnexthop` (length, flags, hops, index of the link) with attributes.
     while rest.len() >= 8 {
         let length = usize::from(read_u16(rest)).clamp(8, rest.len());
         let gateway = Attributes::inside(&rest[8..length]).find(RTA_GATEWAY).and_then(parse_ip);
-        next_hops.push((read_u32(&rest[4..]), gateway));
+        next_hops.push(NextHop { link: read_u32(&rest[4..]), gateway, onlink: rest[2] & RTNH_F_ONLINK != 0 });
         rest = rest.get((length + 3) & !3..).unwrap_or_default();
     }
     next_hops

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use cni::json::Node;
 use cni::{Command, Error, Request};
 
-use crate::{Backend, Context, Mac};
+use crate::{Backend, Context, Mac, Route};
 
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), bytes.
 const MTU: RangeInclusive<u32> = 68..=65535;
@@ -94,6 +94,24 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let name = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME"].into_iter().find_map(|key| arguments.get(key));
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))
+}
+
+/// Whether a default route may take the traffic from the networks that the container has already, as it does with the
+/// reference plugins: in a pod of Kubernetes, or if `ipam.routes` names its gateway.
+///
+/// The result of the IPAM plugin cannot decide that: `dhcp` and `isDefaultGateway` name a gateway in every route.
+#[must_use]
+pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
+    // podman and `cnm connect` pass `K8S_POD_NAME`, too.
+    let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_UID"]).unwrap_or_default();
+    if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) {
+        return true;
+    }
+
+    // The IPAM plugin has accepted these keys, or gives them another meaning.
+    let entries = request.ipam().ok().flatten().and_then(|ipam| ipam.list("routes").ok()).unwrap_or_default();
+    let mut configured = entries.iter().filter_map(|entry| cni::Route::parse(entry).ok());
+    route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
 }
 
 /// The MAC address that the request asks for. If several `sources` name one, the last in the list is taken.

@@ -124,7 +124,7 @@ pub fn leaves_network(route: &cni::Route, ips: &[Ip]) -> bool {
 /// Converts a route of a lease into the form for the kernel.
 fn kernel_route(route: &cni::Route, ips: &[Ip]) -> Route {
     let cni::Route { dst, priority, table, scope, mtu, advmss, .. } = *route;
-    Route { dst, gateway: next_hop(route, ips), link: 0, priority, table, scope, mtu, advmss }
+    Route { priority, table, scope, mtu, advmss, ..Route::new(dst, next_hop(route, ips)) }
 }
 
 #[cfg(test)]

@@ -228,6 +228,10 @@ pub struct Route {
     pub dst: IpNet,
     /// Next hop; `None` if the destination is on the link.
     pub gateway: Option<IpAddr>,
+    /// The gateway is on the link, even if no route says so (`onlink`).
+    pub onlink: bool,
+    /// Preferred source address (`src`); `None` leaves it to the kernel.
+    pub source: Option<IpAddr>,
     /// Index of the link that it leaves by. 0: the kernel refuses packets to the destination (type `unreachable`).
     pub link: u32,
     /// Metric; 0 leaves it to the kernel.
@@ -246,7 +250,24 @@ impl Route {
     /// A route with the kernel's defaults for everything else.
     #[must_use]
     pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
-        Self { dst, gateway, link: 0, priority: 0, table: None, scope: None, mtu: 0, advmss: 0 }
+        Self {
+            dst,
+            gateway,
+            onlink: false,
+            source: None,
+            link: 0,
+            priority: 0,
+            table: None,
+            scope: None,
+            mtu: 0,
+            advmss: 0,
+        }
+    }
+
+    /// Whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.
+    #[must_use]
+    pub const fn has_default_metric(&self) -> bool {
+        matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), 1024))
     }
 
     /// A route of last resort, which refuses packets to a subnet while no other route leads there. Without it, the default route would

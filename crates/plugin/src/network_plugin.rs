@@ -71,7 +71,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let ipam = self.ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).add(&mut linux, &call::owner(request), path)
+        verbs(&driver, ipam.as_ref()).with_request(request).add(&mut linux, &call::owner(request), path)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
@@ -104,7 +104,12 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let ipam_request = request.with_requested_addresses(&addresses)?;
         let ipam = self.ipam(&driver, &ipam_request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).repair(&mut linux, &call::owner(request), path, previous.as_ref())
+        verbs(&driver, ipam.as_ref()).with_request(request).repair(
+            &mut linux,
+            &call::owner(request),
+            path,
+            previous.as_ref(),
+        )
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {

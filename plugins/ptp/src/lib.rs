@@ -3,6 +3,8 @@
 
 #![forbid(unsafe_code)]
 
+use std::net::IpAddr;
+
 use cni::{AddResult, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_invalid_if, is_deleting, masquerade_backend, mtu};
@@ -45,6 +47,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
         };
+
         if !deleting && this.ipam.is_none() {
             return Err(Error::config("ipam: a ptp interface needs an IP address").with_details(
                 "add an IPAM plugin, for example: \"ipam\": {\"type\": \"host-local\", \"subnet\": \"10.1.0.0/24\"}",
@@ -83,9 +86,11 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
         for ip in &mut result.ips {
             ip.gateway = ip.gateway.or_else(|| first_address(ip.address));
         }
+
         let has = |family: &Family| result.ips.iter().any(|ip| Family::of(ip.address.addr()) == *family);
         let network =
             Family::BOTH.into_iter().filter(has).map(|family| SharedResource::IpForwarding { family }).collect();
+
         let mut endpoint = Vec::new();
         if has(&Family::V6) {
             // The host needs its link-local address to ask for the container's MAC address. So the first connections would
@@ -114,26 +119,37 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 
 /// The sandbox's end: everything but the gateway is behind the gateway, also the rest of the subnet.
 fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
-    let route = |dst, gateway, scope| Resource::Route {
-        netns: Netns::Sandbox,
-        link: link.to_owned(),
-        route: Route { scope, ..Route::new(dst, gateway) },
-    };
     let mut resources = Vec::new();
     for mut resource in link_resources(link, lease, true) {
-        if let Resource::Address { address, .. } = &mut resource {
-            *address = Address { noprefixroute: true, ..*address };
+        match &mut resource {
+            Resource::Address { address, .. } => address.noprefixroute = true,
+            Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| is_neighbour(hop, lease)),
+            _ => {}
         }
         let is_up = matches!(resource, Resource::Up { .. });
         resources.push(resource);
+
         // Routes can be added when the link is up, and those of the lease need the route to the gateway.
-        for ip in lease.ips.iter().filter(|_| is_up) {
-            let Some(gateway) = ip.gateway else { continue };
-            resources.push(route(IpNet::from(gateway), None, Some(SCOPE_LINK)));
-            resources.push(route(ip.address.trunc(), Some(gateway), None));
+        if is_up {
+            let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
+            resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));
         }
     }
     resources
+}
+
+/// The sandbox's routes to the gateway of an address, and by the gateway to its subnet.
+fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
+    let (gateway, source) = (ip.gateway?, Some(ip.address.addr()));
+    Some([
+        Route { source, scope: Some(SCOPE_LINK), ..Route::new(IpNet::from(gateway), None) },
+        Route { source, ..Route::new(ip.address.trunc(), Some(gateway)) },
+    ])
+}
+
+/// Whether a next hop is in a subnet of the lease, but not its gateway. No route says that it is on the link.
+fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
+    lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
 }
 
 /// The host's end: it has the gateway's address, and the container is behind it.

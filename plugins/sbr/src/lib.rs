@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use cni::json::Node;
-use cni::{AddResult, Error, Request};
+use cni::{AddResult, Error, Ip, Request};
 use model::configuration::{ignore_invalid_if, is_deleting};
 use model::interface::addresses_of;
 use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Resource, Source, SourceRouting};
@@ -46,14 +46,13 @@ Keys:
             return Err(Error::config(format!("No IP addresses supplied on interface: {}", owner.ifname))
                 .with_details("list sbr after a plugin that gives the interface an address"));
         }
-        let source = |ip: &cni::Ip| {
-            let is_of_family = |gateway: &&IpAddr| gateway.is_ipv4() == ip.address.addr().is_ipv4();
-            let gateway = self.gateways.iter().find(is_of_family).copied().or(ip.gateway);
-            Source { address: ip.address, gateway }
-        };
+
         let routing = SourceRouting {
             link: owner.ifname.clone(),
-            sources: ips.iter().map(source).collect(),
+            sources: ips
+                .iter()
+                .map(|ip| Source { address: ip.address, gateway: self.gateway(ip, &previous) })
+                .collect(),
             table: self.table,
             kept: self.kept,
         };
@@ -62,6 +61,19 @@ Keys:
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
         vec![Cleanup::SourceRouting]
+    }
+}
+
+impl SourceRouter {
+    /// The next hop for packets from an address: that of the key `gateways`, of the default route, or of the address.
+    fn gateway(&self, ip: &Ip, previous: &AddResult) -> Option<IpAddr> {
+        let configured = self.gateways.iter().find(|gateway| gateway.is_ipv4() == ip.address.addr().is_ipv4());
+        let of_default_route = previous
+            .routes
+            .iter()
+            .filter(|route| route.dst.prefix_len() == 0 && route.priority == 0 && route.table.is_none())
+            .find_map(|route| route.gw.filter(|gateway| ip.address.contains(gateway)));
+        configured.copied().or(of_default_route).or(ip.gateway)
     }
 }
 

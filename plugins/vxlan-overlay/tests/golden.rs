@@ -105,16 +105,7 @@ fn host() -> FakeKernel {
     let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
     let name = |name: &str| LinkName::Name(name.into());
     let address = |to: &str, net: &str| Change::AddAddress(name(to), Address::new(net.parse().unwrap(), true));
-    let route = Route {
-        dst: "198.51.100.0/24".parse().unwrap(),
-        gateway: Some("192.0.2.254".parse().unwrap()),
-        link,
-        priority: 0,
-        table: None,
-        scope: None,
-        mtu: 1300,
-        advmss: 0,
-    };
+    let route = Route { link, mtu: 1300, ..Route::new("198.51.100.0/24".parse().unwrap(), "192.0.2.254".parse().ok()) };
     let changes = [
         Change::Up(name("lo"), true),
         Change::Up(name("up0"), true),

@@ -9,6 +9,7 @@ mod keys;
 mod mac;
 mod own;
 mod parallel;
+mod second_network;
 mod traffic;
 mod vm;
 

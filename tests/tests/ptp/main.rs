@@ -5,6 +5,7 @@
 mod own;
 
 use cnm_tests::{Conf, Host, OUTSIDE, del_tests};
+use serde_json::json;
 
 /// A network with IPv4 and IPv6, default routes and masquerading.
 fn network() -> Conf {
@@ -68,4 +69,27 @@ fn del_removes_everything() {
 #[test]
 fn del_is_idempotent() {
     del_tests::is_idempotent(&Host::new(), &network());
+}
+
+#[test]
+fn the_routes_to_the_gateway_and_the_subnet_have_a_preferred_source() {
+    let host = Host::new();
+    let (one, _) = host.attach(&network(), "one");
+    let routes = one.routes();
+    for (destination, source) in [
+        ("10.1.2.1", "10.1.2.2"),
+        ("10.1.2.0/24", "10.1.2.2"),
+        ("fd00:1:2::1", "fd00:1:2::2"),
+        ("fd00:1:2::/64", "fd00:1:2::2"),
+    ] {
+        assert!(routes.iter().any(|route| route.to == destination && route.json["prefsrc"] == source), "{routes:?}");
+    }
+}
+
+#[test]
+fn a_route_may_have_another_gateway_of_the_subnet() {
+    let host = Host::new();
+    let routes = json!([{ "dst": "192.0.2.0/24", "gw": "10.1.2.9" }, { "dst": "fd00:9::/64", "gw": "fd00:1:2::9" }]);
+    let (one, _) = host.attach(&network().ipam("routes", routes), "one");
+    assert!(one.has_route("192.0.2.0/24", "10.1.2.9") && one.has_route("fd00:9::/64", "fd00:1:2::9"));
 }

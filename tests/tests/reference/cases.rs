@@ -71,8 +71,7 @@ impl Case {
         self
     }
 
-    /// Gives each sandbox the interface `eth0` with addresses and a default route, as the plugin before this one would,
-    /// and passes the result of that plugin.
+    /// Gives each sandbox its interface, as the plugin before this one would, and passes the result of that plugin.
     pub(crate) fn after_another_plugin(mut self) -> Self {
         let previous = json!({ "cniVersion": "1.0.0",
             "interfaces": [{ "name": "eth0", "sandbox": "/run/netns/s0" }],
@@ -80,6 +79,11 @@ impl Case {
                     { "address": "fd00:1:2::3/64", "gateway": "fd00:1:2::1", "interface": 0 }],
             "routes": [{ "dst": "0.0.0.0/0" }, { "dst": "192.0.2.0/24", "gw": "10.1.2.7" }], "dns": {} });
         self.conf = self.conf.prev_result(&previous);
+        self.with_first_network()
+    }
+
+    /// Gives each sandbox the interface `eth0` with addresses and a default route.
+    pub(crate) fn with_first_network(self) -> Self {
         [
             "ip link add eth0 address 02:00:00:00:00:01 type veth peer name other address 02:00:00:00:00:02",
             "ip link set other up",
@@ -123,6 +127,7 @@ pub(crate) fn all() -> Vec<Case> {
         crate::portmap::all(),
         crate::ptp::all(),
         crate::sbr::all(),
+        crate::second_network::all(),
         crate::static_ipam::all(),
     ]
     .into_iter()

@@ -51,10 +51,6 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
         "ptp *.noprefixroute",
         "the reference plugin deletes the kernel's route to the subnet; ours prevents it",
     ),
-    difference(
-        "ptp *route {\"dev\":\"eth0\"",
-        "the route has no preferred source: the kernel chooses the address in the gateway's subnet",
-    ),
     difference("ndisc_notify", "the kernel announces IPv6 addresses, as arp_notify does for IPv4"),
     difference(
         "deleted: host link *.address",
@@ -139,8 +135,12 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
     difference("portmap bit and chain, *DEL of ", "DEL ignores the mark"),
     // The plugins sbr and static.
     difference(
-        "sbr dual stack, *: s0 route {",
-        "the routes in the tables have no preferred source, and the table of an address has only its own subnet",
+        r#"sbr dual stack, *"dst":"10.1.2.0/24","flags":[],"prefsrc":"10.1.2.3","protocol":"#,
+        "the copy of the route to the subnet does not have the protocol `kernel`",
+    ),
+    difference(
+        r#"sbr dual stack, *"dst":"fd00:1:2::/64","flags":[],"metric":256,"pref":"medium","protocol":"#,
+        "the copy does not have the protocol `kernel`, and is not in the table of the IPv4 address",
     ),
     difference("static IP= without a length, ADD of *: result.msg", "the message names the key"),
     difference("static bad address, ADD of *: result.msg", "the message names the key"),

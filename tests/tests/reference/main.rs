@@ -9,6 +9,7 @@ mod newest;
 mod portmap;
 mod ptp;
 mod sbr;
+mod second_network;
 mod static_ipam;
 mod vm;
 
@@ -94,6 +95,7 @@ fn run(case: &Case, plugins: &Plugins) -> NormalizedState {
     }
     if outcomes.iter().all(|outcome| outcome.status.success()) {
         state.add_state("added", &host, &names);
+        sandboxes.iter().for_each(|sandbox| state.add_order_of_default_routes("added", sandbox));
     }
     for (sandbox, outcome) in sandboxes.iter().zip(&outcomes) {
         let result = serde_json::from_str(&outcome.stdout).ok().filter(|_| outcome.status.success());

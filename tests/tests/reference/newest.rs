@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 
 use crate::cases::{self, Case, dual_stack, ipv4};
 use crate::differences::{DIFFERENCES, Difference, difference};
-use crate::{compare, keys, sbr};
+use crate::{compare, keys, sbr, second_network};
 
 /// Accepted differences that only the newest plugins show.
 static NEWEST_DIFFERENCES: &[Difference] = &[
-    difference("tap *: s0 link eth0.ifalias", "a tap has no link on the host, so its own alias has the owner"),
-    difference("tap *: s0 link eth0.group$", "a tap has no link on the host, so its own group has the network"),
+    difference("tap *: s0 link *.ifalias", "a tap has no link on the host, so its own alias has the owner"),
+    difference("tap *: s0 link *.group$", "a tap has no link on the host, so its own group has the network"),
     difference("tap of a user, ADD of s0: result.interfaces[0].mac", "the reference plugin ignores mac with an owner"),
     difference("tap of a user, added: s0 link eth0.address", "the reference plugin ignores mac with an owner"),
     difference("tap of a user, *.vnet_hdr", "the program that opens the tap decides, as with a tap without an owner"),
@@ -21,8 +21,8 @@ static NEWEST_DIFFERENCES: &[Difference] = &[
     difference("tuning *: file /run/cni/*.json content", "the saved values have the network, by which GC finds them"),
     difference("tuning *: file /run/cni/", "0700; the reference plugin creates folders that only root can enter"),
     difference("disableContainerInterface, CHECK of s0", "CHECK of the reference plugin fails without ipam"),
-    difference("host-device, added: s0 link eth0.ifalias", "the alias has the owner, too"),
-    difference("host-device, added: s0 link eth0.group$", "the group has the network"),
+    difference("host-device*, added: s0 link *.ifalias", "the alias has the owner, too"),
+    difference("host-device*, added: s0 link *.group$", "the group has the network"),
     difference("host-device*, *DEL of s0", "DEL succeeds without the interface, as the specification requires"),
     difference("host-device missing, ADD of s0: result.msg", "the message names the interface"),
     difference("tap without the bridge, ADD of s0: result.msg", "the message has the interface, too"),
@@ -35,10 +35,11 @@ fn all_plugins_and_keys_exist() {
 
 #[test]
 fn results_and_state_of_the_new_plugins_are_equal() {
-    let cases: Vec<Case> = [cases::all(), sbr::newest(), taps(), newest_version(), bridges(), interfaces()]
-        .into_iter()
-        .flatten()
-        .collect();
+    let cases: Vec<Case> =
+        [cases::all(), sbr::newest(), second_network::newest(), taps(), newest_version(), bridges(), interfaces()]
+            .into_iter()
+            .flatten()
+            .collect();
     compare(&Plugins::newest_reference(), &cases, &[DIFFERENCES], &[NEWEST_DIFFERENCES]);
 }
 

@@ -3,7 +3,7 @@
 mod own;
 
 use cnm_tests::{Conf, Host, Sandbox};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// A second network of a container, whose first one has the default route.
 fn network() -> Conf {
@@ -40,4 +40,18 @@ fn packets_leave_by_the_interface_with_their_source_address() {
     assert!(!one.run("ip route show table main").contains("net1"));
     call(&host, "DEL", &sbr(), &one, &result).succeeds_silently();
     assert!(!one.run("ip rule show").contains("10.7.0.2"));
+}
+
+#[test]
+fn moved_routes_keep_their_preferred_source_and_their_gateway() {
+    let host = Host::new();
+    let (one, _) = host.attach(&Conf::bridge("first").subnet("10.1.2.0/24").with("isDefaultGateway", true), "one");
+    let conf = network().ipam("routes", json!([{ "dst": "0.0.0.0/0", "gw": "10.7.0.9" }]));
+    let result = host.call("ADD", &conf, &one).ifname("net1").run().succeeds();
+    call(&host, "ADD", &sbr(), &one, &result).succeeds();
+
+    let routes = one.routes_of("100");
+    assert!(routes.iter().any(|route| route.to == "10.7.0.0/24" && route.json["prefsrc"] == "10.7.0.2"), "{routes:?}");
+    assert_eq!(one.json("ip -j route get 198.51.100.1 from 10.7.0.2")[0]["gateway"], "10.7.0.9");
+    assert_eq!(one.json("ip -j route get 198.51.100.1")[0]["dev"], "eth0");
 }

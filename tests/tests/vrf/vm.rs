@@ -1,6 +1,6 @@
 //! Containers whose networks have the same subnet.
 
-use cnm_tests::{Conf, Feature, Host, KillTest, require_features};
+use cnm_tests::{Conf, Feature, Host, KillTest, eventually, require_features};
 
 fn network(name: &str) -> Conf {
     let conf = Conf::bridge(name).version("1.1.0").subnet("10.1.2.0/24").subnet("fd00:1:2::/64");
@@ -62,4 +62,32 @@ fn a_killed_add_leaves_nothing_after_another_add_and_del() {
     let host = Host::new();
     let (sandbox, attached) = host.attach(&network("red"), "one");
     KillTest::chained(host, vrf("red"), sandbox, &attached).kill_add_before_each_change(KillTest::add_and_del);
+}
+
+#[test]
+fn routes_keep_their_preferred_source_and_leave_the_main_table() {
+    require_features(&[Feature::Vrf]);
+    let host = Host::new();
+    let (one, _) = host.attach(&network("red"), "one");
+    let second = Conf::new("ptp", "blue").version("1.1.0").subnet("10.7.0.0/24").subnet("fd00:7::/64");
+    let second = second.routes(&["0.0.0.0/0", "::/0"]);
+    let args = "IgnoreUnknown=1;K8S_POD_UID=7f3a";
+    let result = host.call("ADD", &second, &one).ifname("net1").args(args).run().succeeds();
+    // The kernel checks this address for duplicates again when the link joins the VRF.
+    one.run("ip addr add fd00:8::2/64 dev net1 noprefixroute");
+    eventually("the address is usable", || {
+        let output = one.try_run("ip route add fd00:8::/48 via fd00:7::1 dev net1 src fd00:8::2");
+        if one.has_route("fd00:8::/48", "") { Ok(()) } else { Err(output.text()) }
+    });
+    host.call("ADD", &vrf("blue").with("table", 7).prev_result(&result), &one).ifname("net1").run().succeeds();
+
+    let routes = one.routes_of("7");
+    for (subnet, source) in [("10.7.0.0/24", "10.7.0.2"), ("fd00:7::/64", "fd00:7::2")] {
+        assert!(routes.iter().any(|route| route.to == subnet && route.json["prefsrc"] == source), "{routes:?}");
+    }
+    assert!(routes.iter().any(|route| route.to == "fd00:8::/48"), "{routes:?}");
+    for family in ["-4", "-6"] {
+        let main = one.run(&format!("ip {family} route show"));
+        assert!(main.contains("default") && !main.contains("net1"), "{main}");
+    }
 }

@@ -103,14 +103,11 @@ pub(crate) fn use_other_netns(kernel: &mut dyn Kernel) -> Vec<String> {
     list(kernel, &mut answers);
     let link = kernel.link(Netns::Host, &by_name("v0")).unwrap().unwrap().index;
     let route = |dst: &str, gateway: Option<&str>, priority| Route {
-        dst: dst.parse().unwrap(),
-        gateway: gateway.map(|gateway| gateway.parse().unwrap()),
         link,
         priority,
         table: Some(254),
         scope: Some(if gateway.is_some() { 0 } else { 253 }),
-        mtu: 0,
-        advmss: 0,
+        ..Route::new(dst.parse().unwrap(), gateway.map(|gateway| gateway.parse().unwrap()))
     };
     let tagged = route("10.0.0.9/32", None, 1 << 30);
     let changes = [

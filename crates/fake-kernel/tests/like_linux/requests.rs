@@ -159,14 +159,11 @@ fn route() -> impl Strategy<Value = Route> {
     let scope = select(&[None, None, None, Some(253), Some(0)][..]);
     (pair, select(&[0u32, 0, 5][..]), table, scope, select(&[0u32, 0, 1400][..])).prop_map(
         |((dst, gateway), priority, table, scope, mtu)| Route {
-            dst: dst.parse().unwrap(),
-            gateway: gateway.map(|gateway| gateway.parse().unwrap()),
-            link: 0,
             priority,
             table,
             scope,
             mtu,
-            advmss: 0,
+            ..Route::new(dst.parse().unwrap(), gateway.map(|gateway| gateway.parse().unwrap()))
         },
     )
 }
@@ -251,7 +248,7 @@ pub(crate) fn attachment() -> Vec<Request> {
     };
     let default = |dst: &str, gateway: &str| {
         let (dst, gateway) = (dst.parse().unwrap(), Some(gateway.parse().unwrap()));
-        let route = Route { dst, gateway, link: 0, priority: 0, table: None, scope: None, mtu: 0, advmss: 0 };
+        let route = Route::new(dst, gateway);
         Request::Route(Netns::Sandbox, "eth0".into(), route)
     };
     let bridge =

@@ -72,8 +72,16 @@ fn observe_place(kernel: &mut dyn Kernel, netns: Netns, lines: &mut Vec<String>)
                 continue;
             }
             lines.push(format!(
-                "{netns}: {} by {} via {:?} metric {} table {:?} scope {:?} mtu {} advmss {}",
-                route.dst, link.name, route.gateway, route.priority, route.table, route.scope, route.mtu, route.advmss
+                "{netns}: {} by {} via {:?} src {:?} metric {} table {:?} scope {:?} mtu {} advmss {}",
+                route.dst,
+                link.name,
+                route.gateway,
+                route.source,
+                route.priority,
+                route.table,
+                route.scope,
+                route.mtu,
+                route.advmss
             ));
         }
         let mut ports: Vec<String> =

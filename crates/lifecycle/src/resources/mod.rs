@@ -13,7 +13,7 @@ mod loopback;
 mod neighbours;
 pub(crate) mod parent;
 mod port;
-mod route;
+pub(crate) mod route;
 pub(crate) mod rule;
 pub(crate) mod shaping;
 pub(crate) mod source_routing;

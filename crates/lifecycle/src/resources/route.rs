@@ -1,9 +1,10 @@
-//! Routes.
+//! Routes, and the order of the default routes of a sandbox with several networks.
 
-use cni::Error;
-use model::{Change, Family, Netns, Route};
+use cni::{Error, Request};
+use model::configuration::may_replace_gateway;
+use model::{Change, DefaultRoute, Family, Netns, Resource, Route};
 
-use crate::errors::missing;
+use crate::errors::{is_different, missing};
 use crate::session::Session;
 
 /// Index of the first link that a sandbox gets. The one before is `lo`.
@@ -11,12 +12,53 @@ const FIRST_LINK: u32 = 2;
 
 pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
     let link = session.index(netns, link)?;
-    let mut route = Route { link, ..route.clone() };
-    if netns == Netns::Sandbox && link > FIRST_LINK && is_default(&route) {
-        route.priority = free_priority(session, &route)?;
-    }
-    session.queue(netns, Change::AddRoute(route));
+    session.queue(netns, Change::AddRoute(Route { link, ..route.clone() }));
     Ok(())
+}
+
+/// Sets the metrics with which ADD creates the default routes among `resources`.
+pub(crate) fn set_default_metrics(
+    session: &mut Session<'_>,
+    request: Option<&Request>,
+    resources: &mut [Resource],
+) -> Result<(), Error> {
+    for (name, route) in default_routes(resources) {
+        route.link = session.index(Netns::Sandbox, name)?;
+        route.priority = metric_of_add(session, request, route)?;
+    }
+    Ok(())
+}
+
+/// Sets the metrics with which REPAIR creates the missing default routes among `resources`.
+pub(crate) fn set_missing_default_metrics(
+    session: &mut Session<'_>,
+    request: Option<&Request>,
+    resources: &mut [Resource],
+) -> Result<(), Error> {
+    for (name, route) in default_routes(resources) {
+        if !is_different(check(session, Netns::Sandbox, name, route))? {
+            continue;
+        }
+        route.link = session.index(Netns::Sandbox, name)?;
+        route.priority = metric_of_add(session, request, route)?;
+
+        // Of IPv4 routes with the same metric, the kernel takes the newest. A network that was connected later has
+        // replaced this gateway, and must stay in front.
+        let rivals = routes_of_other_links(session, route)?;
+        let is_replaced = rivals.iter().any(|rival| rival.link > route.link && rival.priority == route.priority);
+        if is_replaced && route.dst.addr().is_ipv4() {
+            route.priority = free_metric(&rivals, route.priority);
+        }
+    }
+    Ok(())
+}
+
+/// The default routes of the sandbox's main table, with the names of their links.
+fn default_routes(resources: &mut [Resource]) -> impl Iterator<Item = (&str, &mut Route)> {
+    resources.iter_mut().filter_map(|resource| match resource {
+        Resource::Route { netns: Netns::Sandbox, link, route } if is_default(route) => Some((link.as_str(), route)),
+        _ => None,
+    })
 }
 
 /// Whether it is a default route of the main table.
@@ -24,18 +66,33 @@ fn is_default(route: &Route) -> bool {
     route.dst.prefix_len() == 0 && route.table.is_none()
 }
 
-/// The metric of a default route, so that another network does not change the way of open connections: the configured one or, if another
-/// network's route has it, the next free one. Without a configured metric, the one behind all others. The kernel uses the route when those
-/// before it are deleted.
-fn free_priority(session: &mut Session<'_>, route: &Route) -> Result<u32, Error> {
-    let family = Family::of(route.dst.addr());
-    let routes = session.kernel.default_routes(Netns::Sandbox)?;
-    let others = routes.iter().filter(|other| other.family == family && other.link != route.link);
-    let used: Vec<u32> = others.map(|other| other.priority).collect();
-    if route.priority == 0 {
-        return Ok(used.into_iter().map(|priority| priority.saturating_add(1)).max().unwrap_or_default());
+/// The metric of a new default route.
+///
+/// A route that [may replace the gateway](may_replace_gateway) keeps the configured one. Any other must not change the
+/// way of open connections: it gets the first free metric from the configured one on, or without one, the metric behind
+/// all other networks. The kernel uses the route when those before it are deleted.
+fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
+    if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
+        return Ok(route.priority);
     }
-    Ok((route.priority..=u32::MAX).find(|priority| !used.contains(priority)).unwrap_or(route.priority))
+
+    let rivals = routes_of_other_links(session, route)?;
+    if route.priority == 0 {
+        return Ok(rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default());
+    }
+    Ok(free_metric(&rivals, route.priority))
+}
+
+/// The default routes of the sandbox that have the family of `route`, and another link.
+fn routes_of_other_links(session: &mut Session<'_>, route: &Route) -> Result<Vec<DefaultRoute>, Error> {
+    let mut routes = session.kernel.default_routes(Netns::Sandbox)?;
+    routes.retain(|other| other.family == Family::of(route.dst.addr()) && other.link != route.link);
+    Ok(routes)
+}
+
+/// The lowest metric from `first` on that none of the routes has.
+fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
+    (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
 
 /// Looks for a route with this destination, gateway, metric and table. A later plugin (`vrf`, `sbr`) may have moved the route

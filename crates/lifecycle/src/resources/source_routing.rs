@@ -1,7 +1,7 @@
 //! Source-based routing in the sandbox: rules for packets from the addresses of a link, and tables with its routes.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cni::Error;
 use ipnet::IpNet;
@@ -24,54 +24,57 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 pub(super) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     if let Some(table) = routing.table {
-        let wanted = routing.sources.iter().map(|one| SourceRule { source: one.address.addr(), table });
-        let new = wanted.filter(|rule| !rules.contains(rule)).map(Change::AddSourceRule);
-        new.for_each(|change| session.queue(Netns::Sandbox, change));
+        for source in &routing.sources {
+            add_rule(session, &rules, source, table);
+        }
         return session.flush();
     }
+
     let link = session.index(Netns::Sandbox, &routing.link)?;
     let routes = session.kernel.routes(Netns::Sandbox, link)?;
     let mut used = used_tables(session.kernel, &rules)?;
     let mut chosen = Vec::new();
     for source in &routing.sources {
-        let address = source.address.addr();
         let table = match table_of(&rules, &routes, source, &chosen) {
             Some(table) => table,
             None => (FIRST_TABLE..).find(|table| !used.contains(table)).unwrap_or(FIRST_TABLE),
         };
         used.insert(table);
         chosen.push(table);
-        let rule = SourceRule { source: address, table };
-        if !rules.contains(&rule) {
-            session.queue(Netns::Sandbox, Change::AddSourceRule(rule));
-        }
-        for route in routes_of(routing, source, &routes, link) {
-            session.queue(Netns::Sandbox, Change::AddRoute(Route { table: Some(table), ..route }));
+
+        add_rule(session, &rules, source, table);
+        let mut copies = routes_of(routing, source, &routes);
+        copies.extend(missing_default_route(source, &routes, table));
+        for route in copies {
+            session.queue(Netns::Sandbox, Change::AddRoute(Route { link, table: Some(table), ..route }));
         }
     }
     session.flush()?;
-    let is_subnet = |route: &Route| {
-        route.gateway.is_none() && routing.sources.iter().any(|source| source.address.trunc() == route.dst.trunc())
-    };
-    let is_kept = |route: &Route| match routing.kept {
-        KeptRoutes::Nothing => false,
-        KeptRoutes::Subnets => is_subnet(route),
-        KeptRoutes::All => true,
-    };
-    let moved = routes.into_iter().filter(|route| is_moved(route) && !is_kept(route));
+
+    let moved = routes.into_iter().filter(|route| is_moved(route) && !is_kept(routing, route));
     apply_all(session.kernel, Netns::Sandbox, &moved.map(Change::DeleteRoute).collect::<Vec<_>>(), &[ESRCH])
 }
 
-/// The table that an address has already: that of its rule, or one with a route for it whose rule is missing, because an earlier ADD
-/// has failed. `chosen` are the tables of other addresses.
+/// Queues the rule for packets from an address, unless it is among the existing `rules`.
+fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, table: u32) {
+    let rule = SourceRule { source: source.address.addr(), table };
+    if !rules.contains(&rule) {
+        session.queue(Netns::Sandbox, Change::AddSourceRule(rule));
+    }
+}
+
+/// The table that an address has already: that of its rule, or one with a route for it whose rule is missing, because
+/// an earlier ADD has failed. `chosen` are the tables of other addresses.
 fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u32]) -> Option<u32> {
-    let own = rules.iter().find(|rule| rule.source == source.address.addr()).map(|rule| rule.table);
-    let is_unused = |table: &u32| {
-        !KERNEL_TABLES.contains(table) && !chosen.contains(table) && !rules.iter().any(|rule| rule.table == *table)
-    };
-    let is_subnet = |route: &Route| route.gateway.is_none() && route.dst.trunc() == source.address.trunc();
-    let mut left = routes.iter().filter(|route| is_default_of(route, source) || is_subnet(route));
-    own.or_else(|| left.find_map(|route| route.table.filter(is_unused)))
+    if let Some(rule) = rules.iter().find(|rule| rule.source == source.address.addr()) {
+        return Some(rule.table);
+    }
+    routes
+        .iter()
+        .filter(|route| is_default_of(route, source) || is_subnet_of(route, source))
+        .filter_map(|route| route.table)
+        .filter(|table| !KERNEL_TABLES.contains(table) && !chosen.contains(table))
+        .find(|table| rules.iter().all(|rule| rule.table != *table))
 }
 
 /// The tables that have rules or routes.
@@ -94,28 +97,56 @@ fn is_default_of(route: &Route, source: &Source) -> bool {
     route.dst.prefix_len() == 0 && route.gateway.is_some() && route.gateway == source.gateway
 }
 
-/// The routes for packets from an address: to its subnet and others on the link, by gateways in its subnet, and the default route.
-fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route], link: u32) -> Vec<Route> {
-    let Source { address, gateway } = *source;
-    let is_other_subnet = |dst: IpNet| {
-        dst.trunc() != address.trunc() && routing.sources.iter().any(|other| other.address.trunc() == dst.trunc())
-    };
-    let fits = |route: &&Route| {
-        is_moved(route)
-            && route.dst.addr().is_ipv4() == address.addr().is_ipv4()
-            && !is_default_of(route, source)
-            && route.gateway.map_or_else(|| !is_other_subnet(route.dst), |gateway| address.contains(&gateway))
-    };
-    let mut found: Vec<Route> = routes.iter().filter(fits).cloned().collect();
+fn is_subnet_of(route: &Route, source: &Source) -> bool {
+    route.gateway.is_none() && route.dst.trunc() == source.address.trunc()
+}
+
+/// Whether a route stays in `main`, too.
+fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
+    match routing.kept {
+        KeptRoutes::Nothing => false,
+        KeptRoutes::Subnets => routing.sources.iter().any(|source| is_subnet_of(route, source)),
+        KeptRoutes::All => true,
+    }
+}
+
+/// The routes of `main` for packets from an address: those whose gateway or preferred source is in its subnet, and
+/// those to destinations on the link, except the subnets of other addresses.
+fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
+    let subnet = source.address;
+    let mut copies = Vec::new();
+    for route in routes.iter().filter(|route| is_moved(route) && route.dst.addr().is_ipv4() == subnet.addr().is_ipv4())
+    {
+        let belongs = match route.gateway.or(route.source) {
+            Some(address) => subnet.contains(&address),
+            None => is_subnet_of(route, source) || !routing.sources.iter().any(|other| is_subnet_of(route, other)),
+        };
+        if !belongs {
+            continue;
+        }
+
+        let mut copy = route.clone();
+        // With the same metric, two IPv6 routes would share the traffic.
+        let is_other_default = copy.dst.prefix_len() == 0 && source.gateway.is_some() && copy.gateway != source.gateway;
+        if is_other_default && copy.has_default_metric() {
+            copy.priority += 1;
+        }
+        copies.push(copy);
+    }
+
     // A gateway must be on a subnet that the table has already.
-    found.sort_by_key(|route| route.gateway.is_some());
-    let everything = match address {
-        IpNet::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpNet::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let default = IpNet::new(everything, 0).ok().filter(|_| gateway.is_some());
-    found.extend(default.map(|dst| Route { link, ..Route::new(dst, gateway) }));
-    found
+    copies.sort_by_key(|route| route.gateway.is_some());
+    copies
+}
+
+/// The default route by the gateway of an address, unless `table` has it or gets it from `main`.
+fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Option<Route> {
+    let gateway = source.gateway?;
+    let exists =
+        routes.iter().filter(|route| is_default_of(route, source) && route.has_default_metric()).any(|route| {
+            route.table == Some(table) || (route.table == Some(TABLE_MAIN) && source.address.contains(&gateway))
+        });
+    (!exists).then(|| Route::new(IpNet::new_assert(source.address.addr(), 0).trunc(), Some(gateway)))
 }
 
 /// Compares the rules and the default routes.
@@ -125,16 +156,16 @@ pub(super) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
         return Err(missing(format!("interface {} in the sandbox", routing.link)));
     };
     let routes = session.kernel.routes(Netns::Sandbox, link.index)?;
+
     for source in &routing.sources {
         let address = source.address.addr();
-        let is_wanted =
-            |rule: &&SourceRule| rule.source == address && routing.table.is_none_or(|table| rule.table == table);
-        let Some(rule) = rules.iter().find(is_wanted) else {
+        let mut of_address = rules.iter().filter(|rule| rule.source == address);
+        let Some(rule) = of_address.find(|rule| routing.table.is_none_or(|table| rule.table == table)) else {
             return Err(missing(format!("routing rule for packets from {address} in the sandbox")));
         };
-        let has_default = || routes.iter().any(|route| route.table == Some(rule.table) && is_default_of(route, source));
+
         if let (None, Some(gateway)) = (routing.table, source.gateway)
-            && !has_default()
+            && !routes.iter().any(|route| route.table == Some(rule.table) && is_default_of(route, source))
         {
             let table = rule.table;
             return Err(missing(format!("default route via {gateway} of table {table} in the sandbox")));
@@ -150,8 +181,9 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
     }
     let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else { return Ok(()) };
     let addresses = kernel.addresses(Netns::Sandbox, link.index)?;
-    let is_own = |rule: &SourceRule| addresses.iter().any(|address| address.addr() == rule.source);
-    let rules = kernel.source_rules()?;
-    let changes: Vec<Change> = rules.into_iter().filter(is_own).map(Change::DeleteSourceRule).collect();
+
+    let mut rules = kernel.source_rules()?;
+    rules.retain(|rule| addresses.iter().any(|address| address.addr() == rule.source));
+    let changes: Vec<Change> = rules.into_iter().map(Change::DeleteSourceRule).collect();
     apply_all(kernel, Netns::Sandbox, &changes, &[ENOENT])
 }

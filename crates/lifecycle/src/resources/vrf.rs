@@ -2,7 +2,7 @@
 
 use cni::Error;
 use ipnet::IpNet;
-use model::errno::{EEXIST, ENODEV};
+use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
 use model::{Address, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Owner, Route, VrfPort};
 
 use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
@@ -17,7 +17,7 @@ pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
         return Err(Error::internal(format!("could not get link by name {}", port.link))
             .with_details("list vrf after the plugin that creates the interface"));
     };
-    let index = || LinkName::Index(link.index);
+
     let (addresses, routes) = if was_port || link.master == vrf {
         (port.addresses.clone(), port.routes.clone())
     } else if link.master == 0 {
@@ -27,28 +27,46 @@ pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
         return Err(Error::internal(format!("interface {} has already a master set: {}", port.link, master.name))
             .with_details("an interface can belong to one bridge or VRF"));
     };
+
     if link.master != vrf {
-        session.apply(Netns::Sandbox, Change::Master(index(), vrf))?;
+        session.apply(Netns::Sandbox, Change::Master(LinkName::Index(link.index), vrf))?;
         session.forget();
     }
-    let addresses: Vec<Change> = addresses.into_iter().map(|address| Change::AddAddress(index(), address)).collect();
-    let to_vrf = |route: Route| {
-        let table = route.table.filter(|other| *other != TABLE_MAIN).unwrap_or(table);
-        Change::AddRoute(Route { link: link.index, table: Some(table), ..route })
-    };
-    let routes: Vec<Change> = routes.into_iter().map(to_vrf).collect();
+
+    let addresses: Vec<Change> =
+        addresses.into_iter().map(|address| Change::AddAddress(LinkName::Index(link.index), address)).collect();
     apply_all(session.kernel, Netns::Sandbox, &addresses, &[EEXIST])?;
-    apply_all(session.kernel, Netns::Sandbox, &routes, &[EEXIST])
+    routes.into_iter().try_for_each(|route| move_route(session, Route { link: link.index, ..route }, table))
+}
+
+/// Moves a route of the table `main` to that of the VRF. A route of another table is created there again.
+fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
+    if route.table.is_none_or(|table| table == TABLE_MAIN) {
+        // The kernel keeps the next hop of an IPv6 route that has another one by another link.
+        if route.dst.addr().is_ipv6() && route.gateway.is_some() {
+            apply_all(session.kernel, Netns::Sandbox, &[Change::DeleteRoute(route.clone())], &[ESRCH])?;
+        }
+        route.table = Some(table);
+    }
+
+    match session.apply(Netns::Sandbox, Change::AddRoute(route.clone())) {
+        Err(error) if error.errno == EEXIST => Ok(()),
+        // An IPv6 address cannot be a preferred source until duplicate address detection has finished again.
+        Err(error) if error.errno == EINVAL && route.source.is_some() => {
+            apply_all(session.kernel, Netns::Sandbox, &[Change::AddRoute(Route { source: None, ..route })], &[EEXIST])
+        }
+        outcome => Ok(outcome?),
+    }
 }
 
 /// Deletes a VRF with another table than the wanted one, if the endpoint's link is its only port: an earlier ADD has created it. Returns
 /// whether it did.
 fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
-    let is_other = |wanted: u32| matches!(vrf.kind, LinkKind::Vrf { table } if table != wanted);
-    if !port.table.is_some_and(is_other) {
+    if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
         return Ok(false);
     }
+
     let ports = session.kernel.links(Netns::Sandbox, vrf.index)?;
     let is_own = matches!(ports.as_slice(), [only] if only.name == port.link);
     if is_own {
@@ -74,8 +92,9 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error
         }
         session.forget();
     }
-    let found = session.link(Netns::Sandbox, name)?;
-    let link = found.ok_or_else(|| Error::internal(format!("{name} was deleted; try again")))?;
+
+    let link = session.link(Netns::Sandbox, name)?;
+    let link = link.ok_or_else(|| Error::internal(format!("{name} was deleted; try again")))?;
     let LinkKind::Vrf { table } = link.kind else {
         return Err(Error::config(format!("vrfname: {name} is not a VRF"))
             .with_details("the sandbox has an interface of this name: choose another one"));
@@ -84,6 +103,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error
         return Err(Error::config(format!("VRF {name} already exist with different routing table {table}"))
             .with_details("networks that share a VRF need the same table, or none"));
     }
+
     if !link.up {
         session.apply(Netns::Sandbox, Change::Up(LinkName::Index(link.index), true))?;
     }
@@ -104,6 +124,7 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
     let is_link_local = |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());
     let mut addresses = kernel.addresses(Netns::Sandbox, link.index)?;
     addresses.retain(|address| !is_link_local(address));
+
     let mut routes = kernel.routes(Netns::Sandbox, link.index)?;
     let is_subnet = |route: &Route| {
         route.gateway.is_none()
@@ -127,8 +148,8 @@ pub(super) fn check(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Err
         }
         _ => return Err(drift(format!("{name} in the sandbox"), "is not a VRF")),
     }
-    let found = session.link(Netns::Sandbox, link)?;
-    if found.is_some_and(|found| found.master == vrf.index) {
+
+    if session.link(Netns::Sandbox, link)?.is_some_and(|link| link.master == vrf.index) {
         return Ok(());
     }
     Err(drift(format!("failed to find {link} associated to vrf {name}: it"), "has another master, or does not exist"))
@@ -143,12 +164,13 @@ pub(crate) fn leave(kernel: &mut dyn Kernel, owner: &Owner, name: &str) -> Resul
     if !matches!(vrf.kind, LinkKind::Vrf { .. }) {
         return Ok(());
     }
+
     let ports = kernel.links(Netns::Sandbox, vrf.index)?;
-    let (own, others): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.name == owner.ifname);
-    let changes: Vec<Change> = if others.is_empty() {
+    let (leaving, staying): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.name == owner.ifname);
+    let changes: Vec<Change> = if staying.is_empty() {
         vec![Change::DeleteLink(LinkName::Index(vrf.index))]
     } else {
-        own.iter().map(|port| Change::Master(LinkName::Index(port.index), 0)).collect()
+        leaving.iter().map(|port| Change::Master(LinkName::Index(port.index), 0)).collect()
     };
     apply_all(kernel, Netns::Sandbox, &changes, &[ENODEV])
 }

@@ -39,7 +39,7 @@ impl TestSetup for MacvlanSetup {
         let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
         let (up0, net) = (LinkName::Index(link), "10.1.0.254/24".parse().unwrap());
         let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.0.1".parse().unwrap()));
-        let route = Route { dst, gateway, link, priority: 0, table: None, scope: None, mtu: 0, advmss: 0 };
+        let route = Route { link, ..Route::new(dst, gateway) };
         let address = Change::AddAddress(up0.clone(), Address::new(net, true));
         let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
         kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();

@@ -12,6 +12,7 @@ mod ipv6;
 mod isolation;
 mod keys;
 mod parallel;
+mod second_network;
 mod status;
 mod upgrade;
 mod vm;

@@ -181,3 +181,15 @@ fn the_daemon_of_the_reference_plugin_must_be_stopped() {
         .add(&network(), &one)
         .fails_with(999, &["the daemon of the reference plugin answers at /run/cni/dhcp.sock", "stop"]);
 }
+
+#[test]
+fn the_router_replaces_the_gateway_of_another_network_only_in_kubernetes() {
+    let site = Site::new(&[]);
+    let first = cnm_tests::Conf::bridge("first").subnet("10.7.0.0/24").with("isDefaultGateway", true);
+    for (name, args, exit) in [("one", "K8S_POD_NAME=one", "eth0"), ("two", "K8S_POD_UID=7f3a", "net1")] {
+        let (sandbox, _) = site.host.attach(&first, name);
+        let args = format!("IgnoreUnknown=1;{args}");
+        site.host.call("ADD", &network(), &sandbox).ifname("net1").args(&args).run().succeeds();
+        assert_eq!(sandbox.json("ip -j route get 198.51.100.2")[0]["dev"], exit, "{args}");
+    }
+}

@@ -58,3 +58,22 @@ fn a_configured_table_gets_only_rules() {
     assert!(one.run("ip rule show").contains("from 10.7.0.2 lookup 200"));
     assert_eq!(one.run("ip route show table all"), before);
 }
+
+#[test]
+fn the_main_table_keeps_only_the_first_network_and_check_finds_moved_routes() {
+    let host = Host::new();
+    let first = Conf::bridge("first").subnet("10.1.2.0/24").subnet("fd00:1:2::/64").with("isDefaultGateway", true);
+    let (one, _) = host.attach(&first, "one");
+    let routes = serde_json::json!([{ "dst": "0.0.0.0/0", "priority": 9 }, { "dst": "::/0", "gw": "fd00:7::9" }]);
+    let second = Conf::new("ptp", "second").subnet("10.7.0.0/24").subnet("fd00:7::/64").ipam("routes", routes);
+    let result = host.call("ADD", &second, &one).ifname("net1").run().succeeds();
+    let conf = sbr().with("gateways", serde_json::json!(["fd00:7::1"]));
+    call(&host, "ADD", &conf, &one, &result).succeeds();
+
+    assert!(!one.run("ip -6 route show default").contains("net1"));
+    let route = one.run("ip route get fibmatch 2001:db8::1 from fd00:7::2");
+    assert!(route.contains("via fd00:7::1") && !route.contains("fd00:7::9"), "{route}");
+    for conf in [second, conf] {
+        call(&host, "CHECK", &conf, &one, &result).succeeds_silently();
+    }
+}
