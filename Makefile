@@ -138,8 +138,9 @@ bench-docker: all ## compare our overlay with that of Docker's Swarm (root)
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
 
-check: ## run rustfmt, clippy and rustdoc; warnings are errors
+check: ## run rustfmt, clippy and rustdoc, and look for import cycles and long comment lines; warnings are errors
 	$(CARGO) fmt --all --check
+	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 

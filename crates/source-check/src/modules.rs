@@ -1,0 +1,264 @@
+//! Reads the modules of a crate, and resolves their paths to the files that define the items.
+//!
+//! It works on tokens, so it also sees the paths in the arguments of macros. Items with `#[cfg(test)]` are skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+use crate::cycles::Imports;
+
+/// The keywords that are followed by the name of a new item.
+const ITEM_KEYWORDS: [&str; 8] = ["const", "enum", "fn", "static", "struct", "trait", "type", "union"];
+/// How many re-exports a path may pass. It ends the search among modules that import each other with `*`.
+const MAX_REEXPORTS: usize = 8;
+
+/// The segments of a path.
+type Segments = Vec<String>;
+/// Names, each with the index of the module that defines or re-exports it.
+type Trail<'a> = Vec<(usize, &'a str)>;
+
+/// What a path leads to.
+enum Target {
+    /// The module with this index.
+    Module(usize),
+    Item,
+}
+
+#[derive(Default)]
+struct Module {
+    file: PathBuf,
+    /// Index of the parent. The root is its own parent.
+    parent: usize,
+    children: BTreeMap<String, usize>,
+    /// The names of the items that it defines.
+    items: BTreeSet<String>,
+    /// What `use` has brought into scope, by name.
+    uses: BTreeMap<String, Segments>,
+    /// The modules from which `use` takes all names.
+    globs: Vec<Segments>,
+    /// The paths in its code and in its `use` declarations.
+    paths: Vec<Segments>,
+}
+
+/// The modules of a crate. The first one is its root.
+pub(crate) struct Crate<'a> {
+    workspace: &'a Path,
+    modules: Vec<Module>,
+}
+
+impl<'a> Crate<'a> {
+    /// Reads the crate whose root module is in `file`, relative to `workspace`.
+    pub(crate) fn read(workspace: &'a Path, file: &Path) -> io::Result<Self> {
+        let mut this = Self { workspace, modules: vec![Module { file: file.to_owned(), ..Module::default() }] };
+        this.scan(0, file.parent().unwrap_or(file), this.tokenize(file)?)?;
+        Ok(this)
+    }
+
+    /// Which file imports which. A re-export is an import of both the file that has it and the file of the item.
+    ///
+    /// A submodule is a part of its ancestors, so it does not import their files.
+    pub(crate) fn imports(&self) -> Imports<'_> {
+        let mut imports = Imports::new();
+        for (index, module) in self.modules.iter().enumerate() {
+            let mut trail = Trail::new();
+            for path in &module.paths {
+                if let Some(Target::Module(target)) = self.resolve(index, path, MAX_REEXPORTS, &mut trail) {
+                    trail.push((target, "self"));
+                }
+            }
+
+            for (target, name) in trail {
+                let file = &self.modules[target].file;
+                if !self.is_part_of(index, file) {
+                    imports.entry(&module.file).or_default().entry(file).or_default().insert(name);
+                }
+            }
+        }
+        imports
+    }
+
+    /// Whether a module, or one of its ancestors, is in `file`.
+    fn is_part_of(&self, index: usize, file: &Path) -> bool {
+        let module = &self.modules[index];
+        module.file == file || (index != 0 && self.is_part_of(module.parent, file))
+    }
+
+    fn tokenize(&self, file: &Path) -> io::Result<TokenStream> {
+        let tokens = fs::read_to_string(self.workspace.join(file))
+            .and_then(|source| source.parse().map_err(|error| io::Error::other(format!("{error}"))));
+        tokens.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
+    }
+
+    /// Records what some tokens of a module declare and use. `directory` has the files of its children.
+    fn scan(&mut self, module: usize, directory: &Path, tokens: TokenStream) -> io::Result<()> {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let mut rest = &tokens[..];
+        while let [token, tail @ ..] = rest {
+            rest = match (token, tail) {
+                (TokenTree::Punct(_), [attribute, item @ ..]) if is_punct(token, '#') && is_cfg_test(attribute) => {
+                    skip_item(item)
+                }
+                (TokenTree::Group(group), _) => {
+                    self.scan(module, directory, group.stream())?;
+                    tail
+                }
+                (TokenTree::Ident(word), [TokenTree::Ident(name), body, tail @ ..]) if word == "mod" => {
+                    self.add_child(module, directory, name.to_string(), body)?;
+                    tail
+                }
+                // `use<…>` is a bound of `impl Trait`.
+                (TokenTree::Ident(word), [next, ..]) if word == "use" && !is_punct(next, '<') => {
+                    let end = tail.iter().position(|token| is_punct(token, ';')).unwrap_or(tail.len());
+                    self.modules[module].add_use(Vec::new(), &tail[..end]);
+                    &tail[end..]
+                }
+                (TokenTree::Ident(word), [TokenTree::Ident(name), ..])
+                    if ITEM_KEYWORDS.iter().any(|key| word == key) =>
+                {
+                    self.modules[module].items.insert(name.to_string());
+                    tail
+                }
+                (TokenTree::Ident(_), _) => {
+                    let (path, tail) = split_path(rest);
+                    // Any other single word is a variable, or is imported by name.
+                    let is_function =
+                        starts_with_arguments(tail) && !self.modules[module].children.contains_key(&path[0]);
+                    if path.len() > 1 || path[0].starts_with(char::is_uppercase) || is_function {
+                        self.modules[module].paths.push(path);
+                    }
+                    tail
+                }
+                // The name of a field or a method, unless it is the end of a range.
+                (_, [TokenTree::Ident(_), after @ ..]) if is_punct(token, '.') && !starts_with_colons(after) => after,
+                _ => tail,
+            };
+        }
+        Ok(())
+    }
+
+    /// Reads the module `mod name;` or `mod name { … }`.
+    fn add_child(&mut self, parent: usize, directory: &Path, name: String, body: &TokenTree) -> io::Result<()> {
+        let directory = directory.join(&name);
+        let (file, tokens) = if let TokenTree::Group(body) = body {
+            (self.modules[parent].file.clone(), body.stream())
+        } else {
+            let beside = directory.with_extension("rs");
+            let file = if self.workspace.join(&beside).exists() { beside } else { directory.join("mod.rs") };
+            let tokens = self.tokenize(&file)?;
+            (file, tokens)
+        };
+
+        let child = self.modules.len();
+        self.modules[parent].children.insert(name, child);
+        self.modules.push(Module { file, parent, ..Module::default() });
+        self.scan(child, &directory, tokens)
+    }
+
+    /// Follows a path, and adds the items and re-exports that it passes to `trail`.
+    fn resolve<'s>(
+        &'s self,
+        mut index: usize,
+        path: &'s [String],
+        hops: usize,
+        trail: &mut Trail<'s>,
+    ) -> Option<Target> {
+        for (position, segment) in path.iter().enumerate() {
+            index = match segment.as_str() {
+                "crate" => 0,
+                "self" => index,
+                "super" => self.modules[index].parent,
+                name => match self.modules[index].children.get(name) {
+                    // At the end of a path, the name may be that of a function which the module re-exports.
+                    Some(child) if position + 1 < path.len() || !self.modules[index].uses.contains_key(name) => *child,
+                    _ => match self.look_up(index, name, hops, trail)? {
+                        Target::Module(module) => module,
+                        Target::Item => return Some(Target::Item),
+                    },
+                },
+            };
+        }
+        Some(Target::Module(index))
+    }
+
+    /// What a name means in a module. `None` if it is not in this crate, or behind more re-exports than `hops`.
+    fn look_up<'s>(&'s self, index: usize, name: &'s str, hops: usize, trail: &mut Trail<'s>) -> Option<Target> {
+        let (module, hops) = (&self.modules[index], hops.checked_sub(1)?);
+        if let Some(path) = module.uses.get(name) {
+            trail.push((index, name));
+            return self.resolve(index, path, hops, trail);
+        }
+        if let Some(child) = module.children.get(name) {
+            return Some(Target::Module(*child));
+        }
+        if module.items.contains(name) {
+            trail.push((index, name));
+            return Some(Target::Item);
+        }
+        module.globs.iter().find_map(|glob| match self.resolve(index, glob, hops, trail)? {
+            Target::Module(source) => self.look_up(source, name, hops, trail),
+            Target::Item => None,
+        })
+    }
+}
+
+impl Module {
+    /// Records a tree of a `use` declaration. `path` has the segments before its braces.
+    fn add_use(&mut self, mut path: Segments, tree: &[TokenTree]) {
+        let (segments, rest) = split_path(tree);
+        path.extend(segments.into_iter().filter(|segment| segment != "self"));
+        let name = match rest {
+            [.., TokenTree::Group(group)] => {
+                let trees: Vec<TokenTree> = group.stream().into_iter().collect();
+                for tree in trees.split(|token| is_punct(token, ',')).filter(|tree| !tree.is_empty()) {
+                    self.add_use(path.clone(), tree);
+                }
+                return;
+            }
+            [.., star] if is_punct(star, '*') => return self.globs.push(path),
+            [_as, alias] => alias.to_string(),
+            _ => path.last().cloned().unwrap_or_default(),
+        };
+        self.uses.insert(name, path.clone());
+        self.paths.push(path);
+    }
+}
+
+/// Splits `a::b::c` from the tokens that follow it.
+fn split_path(mut tokens: &[TokenTree]) -> (Segments, &[TokenTree]) {
+    let mut path = Vec::new();
+    while let [TokenTree::Ident(segment), rest @ ..] = tokens {
+        path.push(segment.to_string());
+        if !starts_with_colons(rest) {
+            return (path, rest);
+        }
+        tokens = &rest[2..];
+    }
+    (path, tokens)
+}
+
+/// The tokens after the item with which they begin.
+fn skip_item(tokens: &[TokenTree]) -> &[TokenTree] {
+    let end = tokens.iter().position(|token| {
+        is_punct(token, ';') || matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
+    });
+    end.map_or(&[], |end| &tokens[end + 1..])
+}
+
+fn is_cfg_test(attribute: &TokenTree) -> bool {
+    attribute.to_string().replace(' ', "") == "[cfg(test)]"
+}
+
+fn is_punct(token: &TokenTree, character: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
+}
+
+fn starts_with_colons(tokens: &[TokenTree]) -> bool {
+    matches!(tokens, [first, second, ..] if is_punct(first, ':') && is_punct(second, ':'))
+}
+
+fn starts_with_arguments(tokens: &[TokenTree]) -> bool {
+    matches!(tokens, [TokenTree::Group(group), ..] if group.delimiter() == Delimiter::Parenthesis)
+}
