@@ -3,8 +3,13 @@
 use std::fmt;
 
 use crate::json::Json;
-use crate::protocol::REPAIR;
 use crate::{AddResult, Code, Error, Version};
+
+/// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
+///
+/// The CNI specification does not have this command, so other plugins return an error. The variables and the configuration
+/// are those of CHECK.
+pub const REPAIR: &str = "REPAIR";
 
 /// A command of the CNI specification: the value of `CNI_COMMAND`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use crate::env::{self, Environment, Lookup};
 use crate::json::{Json, Node};
 use crate::names::validate_network_name;
 use crate::version_check::check_version;
-use crate::{Code, Command, Error, Plugin, Request, Version};
+use crate::{Code, Command, Error, Plugin, REPAIR, Request, Version};
 
 /// The release of the reference plugins that our plugins replace.
 ///
@@ -20,12 +20,6 @@ pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The longest configuration in bytes: 8 MiB. That of a GC with 10,000 valid attachments has 2 MiB. [`respond`] reports longer ones as errors.
 pub const MAX_INPUT: usize = 8 << 20;
-
-/// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
-///
-/// The CNI specification does not have this command, so other plugins return an error. The variables and the configuration
-/// are those of CHECK.
-pub const REPAIR: &str = "REPAIR";
 
 /// The key with which `cnm status` asks STATUS also for problems that limit the connectivity of containers, but let ADD
 /// succeed. Runtimes do not send it.

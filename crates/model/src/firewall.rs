@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication};
+use crate::{Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication};
 
 /// One thing that the firewall should do. The backend decides which rules that takes.
 ///
@@ -174,32 +174,6 @@ pub enum ControlPlane {
     OverlayAgent,
     /// A BGP daemon that speaks EVPN, like FRR.
     Evpn,
-}
-
-/// The firewall that has the rules for masquerading and published ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Backend {
-    /// nf_tables, by netlink.
-    Nftables,
-    /// iptables and ip6tables.
-    Iptables,
-}
-
-impl Backend {
-    /// The backend with this name in a configuration.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Nftables, Self::Iptables].into_iter().find(|backend| backend.name() == name)
-    }
-
-    /// Its name in configurations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Nftables => "nftables",
-            Self::Iptables => "iptables",
-        }
-    }
 }
 
 /// The plugin to which firewall rules belong.

@@ -1,98 +1,14 @@
 //! The trait of a Linux kernel that can be read and changed. `linux::Linux` is the real one, and `fake_kernel::FakeKernel`
 //! one for tests.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::errno::{EACCES, EOPNOTSUPP, EPERM};
 use crate::{
-    Change, CreatedLink, DnsServer, Family, Firewall, IngressTarget, KernelFeature, Link, LinkName, LinkSpec, Mac,
-    PortVlan, Qdiscs, RoutingRule, SourceRule, StateFiles,
+    Change, CreatedLink, DnsServer, Family, Firewall, IngressTarget, KernelError, KernelFeature, Link, LinkName,
+    LinkSpec, Mac, Netns, PortVlan, Qdiscs, RoutingRule, SourceRule, StateFiles,
 };
-
-/// One of the two network namespaces that a call of a plugin works with.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum Netns {
-    /// The host's: the one in which the plugin was started.
-    #[default]
-    Host,
-    /// The container's: the one that `CNI_NETNS` names.
-    Sandbox,
-}
-
-impl fmt::Display for Netns {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Host => "on the host",
-            Self::Sandbox => "in the sandbox",
-        })
-    }
-}
-
-/// The error of a request to the kernel, or to a program like iptables.
-///
-/// It is printed as `create address 10.1.2.3/24 on eth0: File exists (os error 17): <message of the kernel>`.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct KernelError {
-    /// The request, as verb and object: `create address 10.1.2.3/24 on eth0`.
-    pub what: String,
-    /// Number of errno(3); 0 if the error is not from the kernel.
-    pub errno: i32,
-    /// The message of the kernel (`NETLINK_EXT_ACK`) or of a program, or advice. May be empty.
-    pub message: String,
-}
-
-impl KernelError {
-    /// An error with a number of errno(3).
-    #[must_use]
-    pub fn new(what: impl Into<String>, errno: i32, message: impl Into<String>) -> Self {
-        Self { what: what.into(), errno, message: message.into() }
-    }
-
-    /// An error that is not from the kernel, and has no number.
-    #[must_use]
-    pub fn other(what: impl Into<String>, message: impl Into<String>) -> Self {
-        Self::new(what, 0, message)
-    }
-
-    /// The error of a system call that the standard library has made.
-    #[must_use]
-    pub fn io(what: impl Into<String>, error: &std::io::Error) -> Self {
-        match error.raw_os_error() {
-            Some(errno) => Self::new(what, errno, ""),
-            None => Self::new(what, 0, error.to_string()),
-        }
-    }
-}
-
-impl fmt::Display for KernelError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
-        if self.errno != 0 {
-            write!(f, ": {}", std::io::Error::from_raw_os_error(self.errno))?;
-        }
-        if !self.message.is_empty() {
-            write!(f, ": {}", self.message)?;
-        }
-        Ok(())
-    }
-}
-
-/// Adds advice if the error usually has one cause.
-impl From<KernelError> for cni::Error {
-    fn from(error: KernelError) -> Self {
-        let advice = match error.errno {
-            EPERM | EACCES => {
-                "the plugin needs root, or CAP_NET_ADMIN and CAP_SYS_ADMIN, in the user namespace that owns the network namespace"
-            }
-            EOPNOTSUPP => "the running kernel lacks this feature; load its module or leave the key out",
-            _ => "",
-        };
-        Self::internal(error.to_string()).with_details(advice)
-    }
-}
 
 /// The route that the kernel chooses for one destination (`RTM_GETROUTE`, `ip route get`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backend;
 mod chained;
 mod change;
 mod comparison;
@@ -16,6 +17,7 @@ pub mod errno;
 mod family;
 mod firewall;
 mod forwarding;
+mod hash;
 mod host;
 mod host_device;
 mod host_part;
@@ -23,19 +25,23 @@ mod host_settings;
 mod ingress;
 pub mod interface;
 mod kernel;
+mod kernel_error;
 mod kernel_feature;
 mod link;
 mod mac;
+mod netns;
 mod owner;
 mod parent;
 mod publish;
 mod resource;
+mod route;
 mod rule;
 mod sandbox_routing;
 mod shaping;
 mod state_files;
 mod tuning;
 
+pub use backend::Backend;
 pub use chained::{Adjustment, Chained, Cleanup};
 pub use change::Change;
 pub use comparison::compare_link;
@@ -45,7 +51,7 @@ pub use driver::{
 };
 pub use family::Family;
 pub use firewall::{
-    Backend, ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_FALLBACK,
+    ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_FALLBACK,
     OVERLAY_AGENT_FOLDER, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
 };
 pub use forwarding::{Forwarding, ForwardingBackend, Ingress};
@@ -54,18 +60,19 @@ pub use host_device::{host_device, is_attached_by_us};
 pub use host_part::{default_host_prefix, other_parts, preferred_part};
 pub use host_settings::HostSettings;
 pub use ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
-pub use kernel::{
-    DefaultRoute, HostLock, Kernel, KernelError, LockMode, LockableKernel, Netns, OtherNetns, RouteLookup, SearchResult,
-};
+pub use kernel::{DefaultRoute, HostLock, Kernel, LockMode, LockableKernel, OtherNetns, RouteLookup, SearchResult};
+pub use kernel_error::KernelError;
 pub use kernel_feature::KernelFeature;
 pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,
     Parent, Peer, PortFlags, PortVlan, Tap, VlanRange, Vxlan,
 };
 pub use mac::Mac;
+pub use netns::Netns;
 pub use owner::{Owner, OwnerTag, is_shared_group, leaving_group, network_group, shared_group};
 pub use publish::{Hairpin, Protocol, Publication, PublishedPort, SetMark};
-pub use resource::{Address, BridgeEntries, Resource, Route, SharedResource, Sysctl};
+pub use resource::{BridgeEntries, Resource, SharedResource, Sysctl};
+pub use route::{Address, Route};
 pub use rule::{RoutingRule, RuleAction};
 pub use sandbox_routing::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
 pub use shaping::{

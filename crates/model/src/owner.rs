@@ -6,9 +6,9 @@
 use std::fmt;
 
 use ipnet::IpNet;
-use sha2::{Digest, Sha512};
 
 use crate::Mac;
+use crate::hash::{hash, hex_of_sha512};
 
 /// The highest two bits of [`Owner::route_metric`].
 const ROUTE_METRICS: u32 = 1 << 30;
@@ -18,20 +18,6 @@ const ALIAS: usize = 255;
 
 /// The words behind the tag in comments of what an older version has created.
 const OLDER: &str = " from an older version";
-
-/// The first bytes of the SHA-512 hash of `text`.
-pub(crate) fn hash<const BYTES: usize>(text: &str) -> [u8; BYTES] {
-    let digest = Sha512::digest(text.as_bytes());
-    std::array::from_fn(|index| digest[index])
-}
-
-/// The first `digits` hexadecimal digits of the SHA-512 hash of `text`. The reference plugins shorten names in the same
-/// way.
-fn hex_of_sha512(text: &str, digits: usize) -> String {
-    let digest = Sha512::digest(text.as_bytes());
-    let halves = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    halves.take(digits).map(|half| char::from(b"0123456789abcdef"[usize::from(half)])).collect()
-}
 
 /// The link group (`IFLA_GROUP`) of the endpoints of `network`.
 ///

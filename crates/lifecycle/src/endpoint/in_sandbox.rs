@@ -15,7 +15,6 @@ use model::{
 use super::check_mac;
 use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
-use crate::resources::parent::real_parent;
 use crate::session::Session;
 
 /// Says in the alias of a new link which endpoint it belongs to.
@@ -153,7 +152,7 @@ pub(crate) fn check(
         Some(name) => session.link(spec.requested_in(), name)?,
         None => None,
     };
-    let parent = parent.map_or(0, |parent| real_parent(&parent, &spec.kind));
+    let parent = parent.map_or(0, |parent| parent.parent_for(&spec.kind));
     // In mode passthru, a macvlan has the parent's MAC address.
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {

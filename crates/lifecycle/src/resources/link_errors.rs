@@ -7,7 +7,6 @@ use model::{
     SearchResult, Vxlan, is_shared_group, shared_group,
 };
 
-use super::parent::real_parent;
 use crate::errors::NO_VLAN_FILTERING;
 use crate::session::Session;
 
@@ -152,7 +151,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
 /// these kinds.
 fn user_of_parent(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_user = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
-    let real_parent = real_parent(&session.link(parent.netns, &parent.name).ok()??, kind);
+    let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
     let is_on_parent = |link: &Link| is_user(link) && link.parent == real_parent;
     let here = session.kernel.links(parent.netns, 0).ok()?;
     if let Some(link) = here.into_iter().find(|link| is_on_parent(link) && link.parent_netns.is_none()) {

@@ -1,7 +1,7 @@
 //! Parents of macvlans and ipvlans.
 
 use cni::Error;
-use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
+use model::{Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
 
 use super::link::{self, is_created_by_us};
 use super::link_errors::check_mtu;
@@ -53,12 +53,6 @@ fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSp
         Error::internal(format!("{} does not come up: {error}", spec.name))
             .with_details(format!("is {parent} up? bring it up with: ip link set {parent} up"))
     })
-}
-
-/// The index of the link on which the kernel puts a macvlan or ipvlan. If the requested parent is one of the same kind, that is
-/// its parent.
-pub(crate) fn real_parent(requested: &Link, kind: &LinkKind) -> u32 {
-    if requested.is_a(kind) { requested.parent } else { requested.index }
 }
 
 /// The reference plugin's error for a missing parent.

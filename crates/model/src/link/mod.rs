@@ -160,6 +160,13 @@ pub struct Link {
 }
 
 impl Link {
+    /// The index of the link on which the kernel puts a new macvlan or ipvlan whose requested parent is this link. If
+    /// this link is of the same kind, that is its parent.
+    #[must_use]
+    pub fn parent_for(&self, kind: &LinkKind) -> u32 {
+        if self.is_a(kind) { self.parent } else { self.index }
+    }
+
     /// The kernel's name for the operational state.
     #[must_use]
     pub const fn operstate_name(&self) -> &'static str {

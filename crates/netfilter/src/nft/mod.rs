@@ -18,4 +18,4 @@ pub(crate) use read::{ChainState, ListedChain, ListedRule, be32, expressions, ru
 pub(crate) use rule::Rule;
 pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, octets};
 pub(crate) use socket::Nft;
-pub(crate) use step::Step;
+pub(crate) use step::{MAX_STEPS, Step};

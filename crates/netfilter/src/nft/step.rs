@@ -8,6 +8,9 @@ use crate::nft::object::{Hook, Table, comment_data};
 use crate::nft::rule::Rule;
 use crate::nft::set::{Element, Set};
 
+/// The most steps in one transaction, because a send must fit into the socket's buffer (about 200 KiB).
+pub(crate) const MAX_STEPS: usize = 128;
+
 /// One change: one message of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {

@@ -22,7 +22,7 @@ pub(super) static BASES: [&Base; 12] = [
     &port_maps::BASE,
     &ingress::BASE,
     &ingress::hosts::BASE,
-    &ingress::ports::BASE,
+    &ingress::LOCAL_PORTS_BASE,
     &vxlan::BASE,
     &router_advertisements::BASE,
     &spoof_check::BASE,

@@ -8,15 +8,12 @@ use std::collections::HashSet;
 use model::{Intent, KernelError, Owner, OwnerTag};
 
 use crate::forward_accept::ForwardAccept;
-use crate::nft::{Answer, Element, Nft, Question, Rule, Set, Step, Table, View};
+use crate::nft::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Table, View};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{Base, Chain, INET, SharedChain, USERS};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
 use crate::nftables::spoof_check::port_element;
 use crate::nftables::{forwarding, other_tables};
-
-/// Steps in one transaction, because a send must fit into the socket's buffer (about 200 KiB).
-pub(super) const STEPS: usize = 128;
 
 /// Selects elements by the tag in their comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
@@ -275,7 +272,7 @@ pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
 
 /// Deletes those of the elements that still exist and belong to a selected owner.
 fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
-    for some in elements.chunks(STEPS) {
+    for some in elements.chunks(MAX_STEPS) {
         let questions: Vec<Question<'_>> = some.iter().map(Question::Element).collect();
         nft.transact(|nft| {
             let found = nft.ask(&questions)?.answers.into_iter().filter_map(Answer::element);
@@ -298,8 +295,8 @@ pub(crate) fn delete_users(
             let generation = nft.generation()?;
             let users = nft.elements(&[&USERS])?.into_iter();
             let (mut own, mut others): (Vec<_>, Vec<_>) = users.partition(|user| is_of(user, select));
-            is_complete = own.len() <= STEPS;
-            others.extend(own.drain(own.len().min(STEPS)..));
+            is_complete = own.len() <= MAX_STEPS;
+            others.extend(own.drain(own.len().min(MAX_STEPS)..));
             let unused = unused_chains(own.iter().filter_map(Element::target), &others);
             Ok((Some(generation), plan_deletion(nft, own, unused, delete_accepts)?))
         })?;
@@ -321,7 +318,7 @@ fn plan_deletion(
     mut chains: Vec<SharedChain>,
     delete_accepts: DeleteAccepts,
 ) -> Result<Vec<Step>, KernelError> {
-    chains.truncate(STEPS);
+    chains.truncate(MAX_STEPS);
     let accepts = forwarding::accepts(&chains);
     let seen = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
     let mut steps: Vec<Step> = users.into_iter().map(Step::DeleteElement).collect();

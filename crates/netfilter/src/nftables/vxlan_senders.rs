@@ -11,11 +11,11 @@ use std::net::IpAddr;
 
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 
-use crate::nft::{Answer, Element, Key, Nft, Question, Step, View};
+use crate::nft::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 use crate::nftables::definition::{Chain, INET};
 use crate::nftables::older_vxlan;
 use crate::nftables::required::Required;
-use crate::nftables::ruleset::{self, STEPS, is_of, look_up};
+use crate::nftables::ruleset::{self, is_of, look_up};
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
 
 /// What must exist for an overlay.
@@ -108,8 +108,8 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         while !is_complete {
             nft.transact(|nft| {
                 let (generation, mut steps) = wanted.plan(nft, network)?;
-                is_complete = steps.len() <= STEPS;
-                steps.truncate(STEPS);
+                is_complete = steps.len() <= MAX_STEPS;
+                steps.truncate(MAX_STEPS);
                 Ok((Some(generation), steps))
             })?;
         }
@@ -154,8 +154,8 @@ pub(crate) fn set_hosts(
             if registration.is_some() {
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
-            is_complete = steps.len() <= STEPS;
-            steps.truncate(STEPS);
+            is_complete = steps.len() <= MAX_STEPS;
+            steps.truncate(MAX_STEPS);
             if let Some(registration) = registration.filter(|_| !steps.is_empty()) {
                 steps.extend([Step::DeleteElement(registration.clone()), Step::AddElement(registration)]);
             }

@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use ipnet::IpNet;
 use model::{Family, KernelError, Mac};
 
-use crate::nft::{DataType, Element, Expression, FIRST, Hook, Key, Nft, Rule, Selector, Set, Step, Value, register};
+use crate::nft::{
+    DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value, register,
+};
 use crate::nftables::definition::{BRIDGE, Base, Chain};
-use crate::nftables::ruleset::STEPS;
 
 /// Group of the overlay's links and ingress addresses of a host -> MAC address of the host in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
@@ -88,8 +89,8 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));
             steps.extend(new.into_iter().map(|(_, wanted)| Step::AddElement(wanted)));
-            is_complete = steps.len() <= STEPS;
-            steps.truncate(STEPS);
+            is_complete = steps.len() <= MAX_STEPS;
+            steps.truncate(MAX_STEPS);
             Ok((Some(generation), steps))
         })?;
     }

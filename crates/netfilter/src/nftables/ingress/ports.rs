@@ -13,37 +13,20 @@ use std::sync::{Mutex, PoisonError};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::nft::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Hook, Key, Nft, Question, Rule, Selector, Set, Step, Value,
+    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Value,
     Verdict, register,
 };
-use crate::nftables::definition::{self, Base, Chain, INET, map};
-use crate::nftables::port_maps::{self, CONDITIONAL, TO_HOST, keep_loopback, maps};
+use crate::nftables::definition::{INET, map};
+use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE};
+use crate::nftables::port_maps::{self, CONDITIONAL, keep_loopback, maps};
 use crate::nftables::required::Required;
-use crate::nftables::ruleset::{STEPS, look_up};
+use crate::nftables::ruleset::look_up;
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
-/// The ports that have a container on this host.
-static LOCAL_PORTS: Set = definition::set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
 const TARGETS: usize = 800;
-
-/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to its own container.
-pub(crate) static BASE: Base = Base {
-    table: INET,
-    sets: &[&LOCAL_PORTS],
-    open_chains: &[CONDITIONAL],
-    chains: || {
-        let chain = |(name, number)| {
-            let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
-            let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
-            let rule = rule.comment("before the container runtime's own rule for the port");
-            Chain::with_hook(name, Hook { kind: "nat", number, priority: -101 }, vec![rule])
-        };
-        [("ingress-ports-prerouting", 0), ("ingress-ports-output", 3)].map(chain).into()
-    },
-};
 
 /// The containers of an overlay that have a port of all its hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -166,7 +149,7 @@ pub(crate) fn set(
             some.clear();
             let names: Vec<String> = wanted.keys().copied().map(chain_name).collect();
             let questions: Vec<Question<'_>> = names.iter().map(|name| Question::Chain(INET, name)).collect();
-            let base = Required { bases: vec![&port_maps::BASE, &BASE], ..Required::default() };
+            let base = Required { bases: vec![&port_maps::BASE, &LOCAL_PORTS_BASE], ..Required::default() };
             let seen = look_up(nft, &base, &questions)?;
             let mut steps = seen.create_chains(nft)?;
             let existing: HashMap<Vec<u8>, Element> =
@@ -177,8 +160,8 @@ pub(crate) fn set(
                 steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
             }
             let mut elements = replace_elements(nft, wanted)?;
-            if elements.len() > STEPS {
-                elements.truncate(STEPS);
+            if elements.len() > MAX_STEPS {
+                elements.truncate(MAX_STEPS);
                 steps.append(&mut elements);
                 return Ok((Some(seen.generation), steps));
             }
@@ -195,11 +178,11 @@ pub(crate) fn set(
                 if !existing.contains_key(&jump.key) {
                     steps.push(Step::AddElement(jump));
                 }
-                if steps.len() > STEPS {
+                if steps.len() > MAX_STEPS {
                     break;
                 }
             }
-            is_complete = steps.len() <= STEPS;
+            is_complete = steps.len() <= MAX_STEPS;
             if is_complete {
                 let keys: HashSet<Vec<u8>> = wanted.keys().map(|port| element(*port).key).collect();
                 for old in existing.into_values().filter(|element| !keys.contains(&element.key)) {

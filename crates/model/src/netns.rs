@@ -1,0 +1,22 @@
+//! The network namespaces of a call.
+
+use std::fmt;
+
+/// One of the two network namespaces that a call of a plugin works with.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Netns {
+    /// The host's: the one in which the plugin was started.
+    #[default]
+    Host,
+    /// The container's: the one that `CNI_NETNS` names.
+    Sandbox,
+}
+
+impl fmt::Display for Netns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Host => "on the host",
+            Self::Sandbox => "in the sandbox",
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! Addresses and routes, as the kernel takes them.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::network_group;
+
+/// An address of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Address {
+    /// Address and prefix length of the subnet.
+    pub net: IpNet,
+    /// `IFA_F_NODAD`: skip duplicate address detection of IPv6.
+    pub nodad: bool,
+    /// `IFA_F_NOPREFIXROUTE`: the kernel creates no route to the subnet.
+    pub noprefixroute: bool,
+}
+
+impl Address {
+    /// An address for which the kernel creates a route to the subnet. `nodad` skips duplicate address detection of
+    /// IPv6.
+    #[must_use]
+    pub const fn new(net: IpNet, nodad: bool) -> Self {
+        Self { net, nodad, noprefixroute: false }
+    }
+}
+
+/// A route as the kernel takes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    /// Destination; host bits are ignored.
+    pub dst: IpNet,
+    /// Next hop; `None` if the destination is on the link.
+    pub gateway: Option<IpAddr>,
+    /// The gateway is on the link, even if no route says so (`onlink`).
+    pub onlink: bool,
+    /// Preferred source address (`src`); `None` leaves it to the kernel.
+    pub source: Option<IpAddr>,
+    /// Index of the link that it leaves by. 0: the kernel refuses packets to the destination (type `unreachable`).
+    pub link: u32,
+    /// Metric; 0 leaves it to the kernel.
+    pub priority: u32,
+    /// Routing table; `None` is `main` (254).
+    pub table: Option<u32>,
+    /// `RT_SCOPE_*`; `None` is global (0), as in the reference plugins.
+    pub scope: Option<u8>,
+    /// Path MTU in bytes; 0 if not set.
+    pub mtu: u32,
+    /// Advertised MSS in bytes; 0 if not set.
+    pub advmss: u32,
+}
+
+impl Route {
+    /// A route with the kernel's defaults for everything else.
+    #[must_use]
+    pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
+        Self {
+            dst,
+            gateway,
+            onlink: false,
+            source: None,
+            link: 0,
+            priority: 0,
+            table: None,
+            scope: None,
+            mtu: 0,
+            advmss: 0,
+        }
+    }
+
+    /// Whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.
+    #[must_use]
+    pub const fn has_default_metric(&self) -> bool {
+        matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), 1024))
+    }
+
+    /// A route of last resort, which refuses packets to a subnet while no other route leads there. Without it, the default route would
+    /// send them.
+    #[must_use]
+    pub fn unreachable(network: &str, subnet: IpNet) -> Self {
+        Self { priority: last_resort_metric(network), ..Self::new(subnet.trunc(), None) }
+    }
+
+    /// Whether this is a route of last resort that belongs to a network.
+    #[must_use]
+    pub fn is_last_resort_of(&self, network: &str) -> bool {
+        self.link == 0 && self.priority == last_resort_metric(network)
+    }
+}
+
+/// The metric of a network's routes of last resort, by which they are found again. It is in the upper half of all metrics, behind those of
+/// the kernel and of administrators.
+fn last_resort_metric(network: &str) -> u32 {
+    network_group(network) | 1 << 31
+}
