@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use DataType::{Ipv4, Ipv6, Port};
 use model::{Family, KernelError, Protocol};
 
-use crate::nft::{
+use crate::wire::{
     DataType, Element, Expression, Hook, Key, Nft, Question, Rule, Selector, Set, Step, Table, TableFamily, Value,
 };
 

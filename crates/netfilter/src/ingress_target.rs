@@ -5,7 +5,7 @@
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
-use crate::nft::{Expression, Hook, Nft, Question, Rule, Step, Table, TableFamily};
+use crate::wire::{Expression, Hook, Nft, Question, Rule, Step, Table, TableFamily};
 
 /// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
 fn table(link: &str) -> Table {
@@ -36,7 +36,7 @@ pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
 fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     target.addresses.iter().map(|address| {
         let family = Family::of(*address);
-        let address = crate::nft::octets(*address);
+        let address = crate::wire::octets(*address);
         Rule::default()
             .iifname(&target.link)
             .daddr(ingress_addresses(family))

@@ -1,7 +1,6 @@
 //! The firewall of the host: nftables, iptables, firewalld, connection tracking. `docs/rules.md` describes the
 //! rules. This crate knows no configurations and no verbs.
 
-mod connections;
 mod conntrack;
 mod dns_redirection;
 mod errors;
@@ -10,13 +9,13 @@ mod firewalld;
 mod forward_accept;
 pub mod ingress_target;
 mod iptables;
-mod nft;
 mod nftables;
 mod redirection;
 #[cfg(test)]
 mod testing;
+mod wire;
 
-pub use connections::IsOwnAddress;
+pub use conntrack::IsOwnAddress;
 pub use dns_redirection::DnsRedirection;
 pub use firewall::HostFirewall;
 pub use nftables::ingress::hosts::IngressHost;

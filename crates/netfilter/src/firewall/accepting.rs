@@ -13,11 +13,11 @@ use crate::firewalld;
 use crate::forward_accept::ForwardAccept;
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::iptables::{accept, cni_forward as iptables};
-use crate::nft::{Answer, Nft, Question, Step};
 use crate::nftables::Required;
 use crate::nftables::forwarding::{OWNERS, owner_element};
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::{self, Select};
+use crate::wire::{Answer, Nft, Question, Step};
 
 fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })

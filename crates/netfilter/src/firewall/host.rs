@@ -3,11 +3,11 @@
 use model::errno::{ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner};
 
-use crate::connections::IsOwnAddress;
+use crate::conntrack::IsOwnAddress;
 use crate::iptables::{accept, programs};
-use crate::nft::{Answer, Nft};
 use crate::nftables::other_tables::ASK_FIREWALLD;
 use crate::nftables::{Required, layout, modules, ruleset};
+use crate::wire::{Answer, Nft};
 
 /// The firewall of the network namespace in which it is first used.
 #[derive(Debug)]

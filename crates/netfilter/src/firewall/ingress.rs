@@ -2,14 +2,14 @@
 
 use model::{Family, KernelError, Publication};
 
-use crate::connections;
+use crate::conntrack;
 use crate::firewall::host::HostFirewall;
-use crate::nft::{Nft, Question};
 use crate::nftables::definition::INET;
 use crate::nftables::ingress::addresses_chain;
 use crate::nftables::ingress::hosts::{self, IngressHost};
 use crate::nftables::ingress::ports::{self, IngressPorts};
 use crate::nftables::ports::{HeldPort, list};
+use crate::wire::{Nft, Question};
 
 impl HostFirewall {
     /// The published ports of all containers on this host.
@@ -28,7 +28,7 @@ impl HostFirewall {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
         changed.extend(earlier.keys().filter(|port| !wanted.contains_key(port)));
-        connections::delete_without_target(&changed, earlier, wanted, self.is_own_address)
+        conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
     /// Tells the bridges which host has which ingress addresses.

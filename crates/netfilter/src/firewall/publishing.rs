@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use model::{Backend, Intent, KernelError, Owner, OwnerTag, Publication};
 
-use crate::connections;
+use crate::conntrack;
 use crate::errors::Errors;
 use crate::firewall::host::{HostFirewall, explain};
 use crate::firewall::ingress::check_network;
@@ -37,13 +37,13 @@ impl HostFirewall {
             let all = nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
             nftables::ports::conditions::install(nft, owner, &by_nftables)?;
             let own: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
-            connections::delete_misdirected(&own, &all, self.is_own_address)?;
+            conntrack::delete_misdirected(&own, &all, self.is_own_address)?;
         }
         for publication in publications(intents, Backend::Iptables) {
             let mut all = iptables::host_ports::install(self.nft()?, owner, publication)?;
             let own: Vec<Redirection> = Redirection::of(publication).collect();
             all.extend_from_slice(&own);
-            connections::delete_misdirected(&own, &all, self.is_own_address)?;
+            conntrack::delete_misdirected(&own, &all, self.is_own_address)?;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl HostFirewall {
             errors.add(reference::delete_ports(nft, owner));
         }
         errors.add(iptables::host_ports::remove(nft, owner, &mut deleted));
-        errors.add(connections::delete_redirected(&deleted));
+        errors.add(conntrack::delete_redirected(&deleted));
         errors.into_result()
     }
 
@@ -105,7 +105,7 @@ impl HostFirewall {
             deleted = errors.take(nftables::ports::remove_invalid(nft, network, valid)).unwrap_or_default();
         }
         errors.add(iptables::host_ports::remove_invalid(nft, network, &|id| containers.contains(id), &mut deleted));
-        errors.add(connections::delete_redirected(&deleted));
+        errors.add(conntrack::delete_redirected(&deleted));
         errors.into_result()
     }
 }

@@ -7,8 +7,8 @@ use crate::firewall::host::HostFirewall;
 use crate::forward_accept::FORWARD;
 use crate::iptables::programs::{Program, Variant, has_legacy_table};
 use crate::iptables::tables::Iptables;
-use crate::nft::{Nft, octets};
 use crate::nftables::other_tables::ForwardChain;
+use crate::wire::{Nft, octets};
 
 /// The table of iptables.
 const FILTER: &str = "filter";

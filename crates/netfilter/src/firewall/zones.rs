@@ -9,9 +9,9 @@ use model::{ForwardingBackend, Intent, KernelError};
 use crate::firewall::host::HostFirewall;
 use crate::firewalld;
 use crate::forward_accept::ForwardAccept;
-use crate::nft::{Answer, Element, Nft, Question, Step};
 use crate::nftables::forwarding::{ZONED, existing_accepts, zoned_element};
 use crate::nftables::other_tables::ASK_FIREWALLD;
+use crate::wire::{Answer, Element, Nft, Question, Step};
 
 /// The zone, unless a configuration names another one.
 const ZONE: &str = "trusted";

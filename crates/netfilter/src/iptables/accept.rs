@@ -5,12 +5,12 @@ use model::{Family, KernelError};
 use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::{FILTER, entry_rules};
-use crate::iptables::compat;
-use crate::iptables::compat::nft_table;
+use crate::iptables::nf_tables_variant;
+use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{comment, quote};
 use crate::iptables::tables::{Iptables, RequiredRule, Tables};
-use crate::nft::{Answer, ChainState, Nft, Question, Step};
+use crate::wire::{Answer, ChainState, Nft, Question, Step};
 
 /// The accept rules of each family that has some.
 fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
@@ -117,7 +117,7 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> 
     let mut steps = Vec::new();
     for (family, some) in by_family(accepts) {
         let changes = changes(&mut Tables::Netlink { nft, family }, &some)?;
-        steps.extend(compat::steps(nft, family, &changes)?);
+        steps.extend(nf_tables_variant::steps(nft, family, &changes)?);
     }
     Ok(steps)
 }

@@ -10,11 +10,11 @@ use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
 use crate::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD};
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::compat::nft_table;
+use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all};
-use crate::nft::{Answer, Nft, Question, Verdict};
+use crate::wire::{Answer, Nft, Question, Verdict};
 
 pub(super) const FILTER: &str = "filter";
 /// The chain that says who owns an address.

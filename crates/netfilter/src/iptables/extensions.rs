@@ -4,7 +4,7 @@ use model::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::iptables::rule::{Match, Target};
-use crate::nft::octets;
+use crate::wire::octets;
 
 /// A match or target for the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,8 +20,8 @@ use model::{Family, Hairpin, KernelError, Owner, Protocol, Publication, Publishe
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment, comment_with_ellipsis, quote};
 use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_programs};
-use crate::nft::Nft;
 use crate::redirection::{HostPort, Redirection};
+use crate::wire::Nft;
 
 const NAT: &str = "nat";
 const RAW: &str = "raw";

@@ -18,7 +18,7 @@ use model::{Family, KernelError, Owner};
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, comment};
 use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_programs};
-use crate::nft::Nft;
+use crate::wire::Nft;
 
 const NAT: &str = "nat";
 const POSTROUTING: &str = "POSTROUTING";

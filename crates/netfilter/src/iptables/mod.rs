@@ -6,10 +6,10 @@
 pub(crate) mod accept;
 mod change;
 pub(crate) mod cni_forward;
-mod compat;
 mod extensions;
 pub(crate) mod host_ports;
 pub(crate) mod masquerade;
+mod nf_tables_variant;
 pub(crate) mod programs;
 pub(crate) mod rule;
 pub(crate) mod tables;

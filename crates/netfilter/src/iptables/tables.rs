@@ -15,10 +15,10 @@ use model::{Family, KernelError};
 
 use crate::errors::Errors;
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::compat::{self, hook, nft_table};
+use crate::iptables::nf_tables_variant::{self, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, with_rules};
 use crate::iptables::rule::{Rule, Target};
-use crate::nft::{Answer, Nft, Question};
+use crate::wire::{Answer, Nft, Question};
 
 /// A rule that should exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,7 +194,9 @@ impl<'a> Tables<'a> {
         keep: &dyn Fn(&Rule) -> bool,
     ) -> Result<Vec<ListedRule>, KernelError> {
         match self {
-            Self::Netlink { nft, family } => compat::list_rules(nft, nft_table(*family, table), chain, to, keep),
+            Self::Netlink { nft, family } => {
+                nf_tables_variant::list_rules(nft, nft_table(*family, table), chain, to, keep)
+            }
             Self::Saved { rules, .. } => {
                 let of_chain = |listed: &ListedRule| chain.is_none_or(|chain| chain == listed.chain);
                 let listed = rules.iter().filter(|(name, _)| *name == table).map(|(_, listed)| listed);
@@ -246,7 +248,7 @@ impl<'a> Iptables<'a> {
                 let generation = nft.generation()?;
                 let changes =
                     plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| refused = Some(error.clone()))?;
-                Ok((Some(generation), compat::steps(nft, family, &changes)?))
+                Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
             if result.is_ok() || refused.is_some() {
                 return result;

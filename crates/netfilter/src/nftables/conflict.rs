@@ -3,9 +3,9 @@
 use model::KernelError;
 use model::errno::EEXIST;
 
-use crate::nft::{Element, Nft, Step};
 use crate::nftables::definition::{SharedChain, USERS};
 use crate::nftables::required::KINDS;
+use crate::wire::{Element, Nft, Step};
 
 /// An element that exists or is added by `steps`, and whose range overlaps that of `wanted`.
 ///

@@ -14,7 +14,7 @@
 use ipnet::IpNet;
 use model::{Family, Owner, OwnerTag};
 
-use crate::nft::{DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
+use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
 
 /// Our table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };

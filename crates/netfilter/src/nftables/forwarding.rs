@@ -4,8 +4,8 @@ use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
 use crate::forward_accept::ForwardAccept;
-use crate::nft::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Verdict};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, marks, set};
+use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Verdict};
 
 /// The endpoints that have elements of their own in [`USERS`]. DEL of others is one question.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);

@@ -2,9 +2,9 @@
 
 use model::{Family, Inbound};
 
-use crate::nft::{DataType, Element, Hook, Rule, Set, Verdict};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, look_up_output, map};
 use crate::nftables::port_maps::published_ports;
+use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 
 /// Bridge -> its chain for IPv4 packets to the bridge.
 static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);

@@ -1,7 +1,7 @@
 //! Networks from and to which the host does not forward packets ([`Intent::Isolate`](model::Intent)).
 
-use crate::nft::{DataType, Hook, Rule, Selector, Set, Verdict};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Bridge -> its chain, for packets from the bridge.
 static FROM: Set = map("isolate_from", &[DataType::Ifname]);

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 
 use model::{Family, KernelError, OwnerTag};
 
-use crate::nft::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
 use crate::nftables::definition::{
     BRIDGE, Base, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
 };
@@ -18,6 +17,7 @@ use crate::nftables::{
     forwarding, gateway_mode, isolation, masquerade, older_vxlan, other_tables, overlay, port_maps,
     router_advertisements, spoof_check,
 };
+use crate::wire::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
 
 /// The beginning of the names of all versions. The first layout had no such chain.
 const VERSIONS: &str = "layout-";

@@ -3,8 +3,8 @@
 use model::errno::ENOENT;
 use model::{Family, KernelError};
 
-use crate::nft::{Expression, Hook, Nft, Question, Rule, Step};
 use crate::nftables::definition::INET;
+use crate::wire::{Expression, Hook, Nft, Question, Rule, Step};
 
 /// Asks for chains that translate addresses. Where one exists, the kernel has the modules.
 pub(crate) const QUESTIONS: [Question<'static>; 2] =

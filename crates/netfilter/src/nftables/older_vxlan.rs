@@ -5,11 +5,11 @@
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
-use crate::nft::{Answer, DataType, Element, Key, Nft, Question, Set, Step};
 use crate::nftables::definition::{INET, set};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{delete_elements, is_of, look_up};
 use crate::nftables::vxlan::{self, Overlay, Senders};
+use crate::wire::{Answer, DataType, Element, Key, Nft, Question, Set, Step};
 
 const CHAIN: &str = "vxlan";
 

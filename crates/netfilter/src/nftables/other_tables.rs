@@ -4,8 +4,8 @@
 use model::{Family, KernelError};
 
 use crate::forward_accept::{FORWARD, ForwardAccept};
-use crate::nft::{Hook, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
 use crate::nftables::definition::INET;
+use crate::wire::{Hook, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
 
 /// The table of firewalld.
 const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };

@@ -1,7 +1,7 @@
 //! Overlays between which the host does not forward packets ([`Intent::SeparateOverlays`](model::Intent)).
 
-use crate::nft::{DataType, Hook, Rule, Selector, Set, Verdict};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, USERS, map, set};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Bridge of an overlay -> its chain, for packets from the bridge.
 static FROM: Set = map("overlay_from", &[DataType::Ifname]);

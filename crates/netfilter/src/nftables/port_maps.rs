@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 use ipnet::IpNet;
 
-use crate::nft::{DataType, Expression, Hook, Rule, Selector, Set, Value, Verdict};
 use crate::nftables::definition::{Base, Chain, INET, set};
+use crate::wire::{DataType, Expression, Hook, Rule, Selector, Set, Value, Verdict};
 
 /// The label of connections that were sent to an address of the host. It is set before the destination is changed,
 /// because later rules cannot see the first destination. Labels with names are counted from 0, so 126 is not used.
@@ -178,7 +178,7 @@ fn masquerade() -> Vec<Rule> {
 /// changed, and not at all with `route_localnet`.
 fn drop_loopback() -> Vec<Rule> {
     let from_others = || {
-        let lo = crate::nft::Key::default().ifname("lo").done();
+        let lo = crate::wire::Key::default().ifname("lo").done();
         Rule::default().compare(Selector::IIFNAME, false, lo)
     };
     [from_others().daddr(LOOPBACK), from_others().saddr(LOOPBACK)]

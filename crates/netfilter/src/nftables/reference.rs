@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use model::{KernelError, Owner, OwnerTag};
 
-use crate::nft::{Answer, ListedRule, Nft, Question, Step, Table, TableFamily};
+use crate::wire::{Answer, ListedRule, Nft, Question, Step, Table, TableFamily};
 
 /// `bridge` with `ipMasqBackend: nftables`: a rule for each address, with the owner in the comment.
 const MASQUERADE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };

@@ -5,12 +5,12 @@ use ipnet::IpNet;
 use model::{Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Owner, ingress_addresses};
 
 use crate::forward_accept::ForwardAccept;
-use crate::nft::{Element, Set};
 use crate::nftables::definition::{Base, ChainKind, SharedChain};
 use crate::nftables::{
     forwarding, gateway_mode, ingress, isolation, masquerade, overlay, port_maps, router_advertisements, spoof_check,
     vxlan,
 };
+use crate::wire::{Element, Set};
 
 /// All bases.
 pub(super) static BASES: [&Base; 12] = [

@@ -1,7 +1,7 @@
 //! IPv6 router advertisements of endpoints ([`Intent::DropRouterAdvertisements`](model::Intent)).
 
-use crate::nft::{Hook, Rule, Selector, Verdict};
 use crate::nftables::definition::{BRIDGE, Base, Chain};
+use crate::wire::{Hook, Rule, Selector, Verdict};
 
 /// One rule for the endpoints of all networks.
 pub(super) static BASE: Base = Base {

@@ -8,12 +8,12 @@ use std::collections::HashSet;
 use model::{Intent, KernelError, Owner, OwnerTag};
 
 use crate::forward_accept::ForwardAccept;
-use crate::nft::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Table, View};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{Base, Chain, INET, SharedChain, USERS};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
 use crate::nftables::spoof_check::port_element;
 use crate::nftables::{forwarding, other_tables};
+use crate::wire::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Table, View};
 
 /// Selects elements by the tag in their comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;

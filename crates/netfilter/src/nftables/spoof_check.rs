@@ -2,8 +2,8 @@
 
 use model::{Mac, Owner};
 
-use crate::nft::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
 use crate::nftables::definition::{BRIDGE, Base, Chain};
+use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
 
 /// Bridge port and the only source address that it may use.
 static SOURCES: Set = bridge_set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]);

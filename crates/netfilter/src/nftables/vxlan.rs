@@ -10,8 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use model::errno::EEXIST;
 use model::{ControlPlane, Family, KernelError};
 
-use crate::nft::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
 use crate::nftables::definition::{Base, Chain, INET, set};
+use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
 
 /// The number of the transport protocol.
 const UDP: u8 = 17;

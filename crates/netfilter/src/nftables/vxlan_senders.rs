@@ -11,12 +11,12 @@ use std::net::IpAddr;
 
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 
-use crate::nft::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 use crate::nftables::definition::{Chain, INET};
 use crate::nftables::older_vxlan;
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{self, is_of, look_up};
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
+use crate::wire::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 
 /// What must exist for an overlay.
 struct Wanted {

@@ -6,10 +6,10 @@ use std::collections::HashMap;
 use ipnet::IpNet;
 use model::{Family, KernelError, Mac};
 
-use crate::nft::{
+use crate::nftables::definition::{BRIDGE, Base, Chain};
+use crate::wire::{
     DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value, register,
 };
-use crate::nftables::definition::{BRIDGE, Base, Chain};
 
 /// Group of the overlay's links and ingress addresses of a host -> MAC address of the host in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
@@ -71,7 +71,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
     while !is_complete {
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            if !nft.ask(&[crate::nft::Question::Chain(BRIDGE, "ingress-hosts-prerouting")])?.answers[0].exists() {
+            if !nft.ask(&[crate::wire::Question::Chain(BRIDGE, "ingress-hosts-prerouting")])?.answers[0].exists() {
                 is_complete = true;
                 return Ok((None, Vec::new()));
             }

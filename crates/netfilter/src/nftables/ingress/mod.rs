@@ -9,9 +9,9 @@ pub(crate) mod ports;
 
 use model::{Family, ingress_addresses};
 
-use crate::nft::{DataType, Hook, Rule, Selector, Set, Verdict};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, look_up_output, map, set};
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Bridge -> its chain for packets to IPv4 ingress addresses.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);

@@ -12,15 +12,15 @@ use std::sync::{Mutex, PoisonError};
 
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
-use crate::nft::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Value,
-    Verdict, register,
-};
 use crate::nftables::definition::{INET, map};
 use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE};
 use crate::nftables::port_maps::{self, CONDITIONAL, keep_loopback, maps};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::look_up;
+use crate::wire::{
+    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Value,
+    Verdict, register,
+};
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);

@@ -3,9 +3,9 @@
 
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
-use crate::nft::{Nft, Question, Step};
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL;
+use crate::wire::{Nft, Question, Step};
 use system::programs;
 
 /// The chain with the ports of an attachment.

@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use model::{Family, Hairpin, Owner, OwnerTag, Protocol, Publication, PublishedPort};
 
-use crate::nft::{Element, Key};
 use crate::nftables::definition::marks;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
+use crate::wire::{Element, Key};
 
 /// The number at the end of keys that differ in nothing else.
 fn number(index: usize) -> [u8; 4] {

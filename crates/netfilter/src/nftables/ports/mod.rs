@@ -15,12 +15,12 @@ use std::net::SocketAddr;
 use model::errno::EADDRINUSE;
 use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication};
 
-use crate::nft::{Element, Nft};
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
 use crate::nftables::ports::registry::{Entries, Registry, ask, expected, replace};
 use crate::nftables::required::Required;
 use crate::redirection::{HostPort, Redirection};
+use crate::wire::{Element, Nft};
 
 /// Ports in one transaction. Each needs about four messages, and a send must fit into the socket's buffer (208 KiB).
 const PORTS: usize = 64;

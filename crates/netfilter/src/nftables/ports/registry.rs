@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use model::{KernelError, OwnerTag};
 
-use crate::nft::{Answer, Element, Nft, Question, Step};
 use crate::nftables::definition::INET;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{self, Seen};
 use crate::redirection::HostPort;
+use crate::wire::{Answer, Element, Nft, Question, Step};
 
 /// Elements that the first send asks for. Most attachments have few port ranges, and most ports one holder.
 const RANGES: usize = 4;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use netlink::{Batch, read_text};
 
-use crate::nft::attributes::*;
+use crate::wire::attributes::*;
 
 /// `NFPROTO_*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

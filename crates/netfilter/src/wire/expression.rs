@@ -3,9 +3,9 @@
 use model::Family;
 use netlink::Batch;
 
-use crate::nft::attributes::*;
-use crate::nft::object::Verdict;
-use crate::nft::set::{Set, Value};
+use crate::wire::attributes::*;
+use crate::wire::object::Verdict;
+use crate::wire::set::{Set, Value};
 
 /// The first register of 16 bytes. Every value is loaded there.
 pub(crate) const FIRST: u32 = 1;

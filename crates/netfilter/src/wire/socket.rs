@@ -6,13 +6,13 @@ use netlink::{self, Attributes, Batch, Message, Netlink, Refusal, flags};
 use system::trace::Trace;
 
 use crate::errors::refused;
-use crate::nft::attributes::*;
-use crate::nft::message::{HEADER, MessageType, SUBSYSTEM, header};
-use crate::nft::object::Table;
-use crate::nft::question::{Answer, Question, View};
-use crate::nft::read::{self, ListedChain, ListedRule};
-use crate::nft::set::{Element, Set, SetType};
-use crate::nft::step::Step;
+use crate::wire::attributes::*;
+use crate::wire::message::{HEADER, MessageType, SUBSYSTEM, header};
+use crate::wire::object::Table;
+use crate::wire::question::{Answer, Question, View};
+use crate::wire::read::{self, ListedChain, ListedRule};
+use crate::wire::set::{Element, Set, SetType};
+use crate::wire::step::Step;
 
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;

@@ -5,10 +5,10 @@ use ipnet::IpNet;
 use model::Family;
 use netlink::Batch;
 
-use crate::nft::attributes::*;
-use crate::nft::expression::{Expression, FIRST, Selector, nfproto, register};
-use crate::nft::object::{Verdict, comment_data};
-use crate::nft::set::{Key, Set, octets};
+use crate::wire::attributes::*;
+use crate::wire::expression::{Expression, FIRST, Selector, nfproto, register};
+use crate::wire::object::{Verdict, comment_data};
+use crate::wire::set::{Key, Set, octets};
 
 /// A rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use netlink::{Attributes, read_text};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::extensions::Extension;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
-use crate::nft::attributes::*;
-use crate::nft::{
+use crate::wire::attributes::*;
+use crate::wire::{
     self, Expression, FIRST, Hook, Nft, Question, Selector, Step, Table, TableFamily, Verdict, be32, expressions,
     rule_handle,
 };
@@ -35,8 +35,8 @@ pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
 }
 
 /// Translates a rule. `None` if it contains something that is not known here.
-pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<nft::Rule> {
-    let mut nft = nft::Rule::default();
+pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
+    let mut nft = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
         if let Some(Condition { not, value }) = device {
             // Without the NUL at the end, all names that begin like this would match.
@@ -115,7 +115,7 @@ pub(crate) fn list_rules(
     keep: &dyn Fn(&Rule) -> bool,
 ) -> Result<Vec<ListedRule>, KernelError> {
     let jumps = |(name, data): (&[u8], Attributes<'_>)| {
-        let verdict = (name == b"immediate\0").then(|| nft::verdict(data)).flatten();
+        let verdict = (name == b"immediate\0").then(|| wire::verdict(data)).flatten();
         verdict.is_some_and(|verdict| verdict.chain().is_some_and(|chain| to.contains(&chain)))
     };
     let family = if table.family == TableFamily::Ipv6 { Family::V6 } else { Family::V4 };
@@ -226,7 +226,7 @@ impl<'a> Parser<'a> {
     }
 
     fn set_verdict(&mut self, data: Attributes<'_>) -> Option<()> {
-        self.rule.target = Some(match nft::verdict(data)? {
+        self.rule.target = Some(match wire::verdict(data)? {
             Verdict::Accept => Target::Accept,
             Verdict::Drop => Target::Drop,
             Verdict::Return => Target::Return,
@@ -312,8 +312,8 @@ mod tests {
         run_in_new_netns(|| {
             let (table, chain) = (nft_table(Family::V4, "filter"), "FORWARD".to_owned());
             let protocol = Selector::Payload { base: 1, offset: 9, length: 1 };
-            let port = nft::Rule::default().is(protocol, [6]).is(Selector::DPORT, 80u16.to_be_bytes());
-            let second_register = nft::Rule::default().then([Expression::Load(Selector::MARK, FIRST + 1)]);
+            let port = wire::Rule::default().is(protocol, [6]).is(Selector::DPORT, 80u16.to_be_bytes());
+            let second_register = wire::Rule::default().then([Expression::Load(Selector::MARK, FIRST + 1)]);
             let mut nft = Nft::open(&[]).unwrap().0;
             nft.commit(&[
                 Step::AddTable(table, ""),

@@ -1,8 +1,8 @@
 //! Refused transactions, in new network namespaces.
 
 use super::*;
-use crate::nft::{DataType, Key, TableFamily, Value};
 use crate::testing::run_in_new_netns;
+use crate::wire::{DataType, Key, TableFamily, Value};
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "t" };
 

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use model::{Mac, Protocol};
 use netlink::{Batch, read_text};
 
-use crate::nft::attributes::*;
-use crate::nft::object::{Table, Verdict, comment_data, user_data};
+use crate::wire::attributes::*;
+use crate::wire::object::{Table, Verdict, comment_data, user_data};
 
 /// The data type of one part of a key or value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -345,7 +345,7 @@ impl fmt::Display for Element {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nft::TableFamily;
+    use crate::wire::TableFamily;
 
     const SET: Set = Set {
         table: Table { family: TableFamily::Inet, name: "t" },

@@ -2,11 +2,11 @@
 
 use netlink::{Batch, Message, flags};
 
-use crate::nft::attributes::*;
-use crate::nft::message::{MessageType, begin};
-use crate::nft::object::Table;
-use crate::nft::read::{self, ChainState};
-use crate::nft::set::Element;
+use crate::wire::attributes::*;
+use crate::wire::message::{MessageType, begin};
+use crate::wire::object::Table;
+use crate::wire::read::{self, ChainState};
+use crate::wire::set::Element;
 
 /// An object to ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

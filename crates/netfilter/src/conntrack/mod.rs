@@ -3,12 +3,14 @@
 //! The kernel sends the packets of a connection where it sent the first one. TCP connections end by themselves, but
 //! clients of UDP and SCTP may use the same ports for a long time.
 
+mod socket;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
-use crate::conntrack::{Conntrack, Flow};
+use crate::conntrack::socket::{Conntrack, Flow};
 use crate::nftables::ingress::ports::IngressPorts;
 use crate::redirection::{HostPort, Redirection};
 

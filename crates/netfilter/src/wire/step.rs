@@ -2,11 +2,11 @@
 
 use netlink::{Batch, flags};
 
-use crate::nft::attributes::*;
-use crate::nft::message::{MessageType, begin};
-use crate::nft::object::{Hook, Table, comment_data};
-use crate::nft::rule::Rule;
-use crate::nft::set::{Element, Set};
+use crate::wire::attributes::*;
+use crate::wire::message::{MessageType, begin};
+use crate::wire::object::{Hook, Table, comment_data};
+use crate::wire::rule::Rule;
+use crate::wire::set::{Element, Set};
 
 /// The most steps in one transaction, because a send must fit into the socket's buffer (about 200 KiB).
 pub(crate) const MAX_STEPS: usize = 128;

@@ -2,10 +2,10 @@
 
 use netlink::{Attributes, Message, read_text};
 
-use crate::nft::attributes::*;
-use crate::nft::message::HEADER;
-use crate::nft::object::{Verdict, read_comment};
-use crate::nft::set::{Element, Set, SetType};
+use crate::wire::attributes::*;
+use crate::wire::message::HEADER;
+use crate::wire::object::{Verdict, read_comment};
+use crate::wire::set::{Element, Set, SetType};
 
 /// A chain in a list of chains.
 #[derive(Debug, Clone, PartialEq, Eq)]

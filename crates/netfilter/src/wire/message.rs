@@ -2,8 +2,8 @@
 
 use netlink::Batch;
 
-use crate::nft::attributes::*;
-use crate::nft::object::Table;
+use crate::wire::attributes::*;
+use crate::wire::object::Table;
 
 /// `NFNL_SUBSYS_NFTABLES`.
 pub(super) const SUBSYSTEM: u16 = 10;
