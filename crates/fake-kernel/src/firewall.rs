@@ -25,8 +25,8 @@ pub struct FakeFirewall {
     ports: PublishedPorts,
     /// Backends that this host does not have.
     missing: Vec<Backend>,
-    /// The networks whose rules an older version has created.
-    older: BTreeSet<String>,
+    /// The networks whose rules 6580995 or 1d1cf5d has created.
+    outdated: BTreeSet<String>,
     /// The host lock, if the caller holds it.
     pub(crate) lock: Option<LockMode>,
 }
@@ -140,9 +140,9 @@ impl FakeFirewall {
         *self = Self { missing, lock, ..Self::default() };
     }
 
-    /// Makes the rules of a network those of an older version: some may be missing.
-    pub fn make_older(&mut self, network: &str) {
-        self.older.insert(network.to_owned());
+    /// Makes the rules of a network those of 6580995 or 1d1cf5d: some may be missing.
+    pub fn make_outdated(&mut self, network: &str) {
+        self.outdated.insert(network.to_owned());
     }
 
     /// Deletes the rules of one intent, as an administrator could with `nft`. Returns whether there were any.
@@ -224,8 +224,8 @@ impl Firewall for FakeFirewall {
         Ok(())
     }
 
-    fn has_older_rules(&mut self, network: &str) -> Result<bool, KernelError> {
-        Ok(self.older.contains(network))
+    fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
+        Ok(self.outdated.contains(network))
     }
 
     /// Installs the nftables elements first, because they are one transaction.
@@ -233,7 +233,7 @@ impl Firewall for FakeFirewall {
         if self.lock.is_none() {
             return Err(KernelError::other("install firewall elements", "the caller does not hold the host lock"));
         }
-        self.older.remove(&owner.network);
+        self.outdated.remove(&owner.network);
         for by_iptables in [false, true] {
             for intent in intents {
                 match storage_of(intent) {
@@ -268,7 +268,7 @@ impl Firewall for FakeFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        if self.older.contains(&owner.network) {
+        if self.outdated.contains(&owner.network) {
             return Ok(Vec::new());
         }
         let missing = intents.iter().filter(|intent| !self.has(owner, intent));

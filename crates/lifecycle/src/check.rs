@@ -4,11 +4,11 @@
 use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
-use crate::Verbs;
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::missing;
-use crate::resources::{self, firewall, rule};
+use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
+use crate::{Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Compares the attachment of `owner` with its description and with `previous`. `sandbox` is `CNI_NETNS`.
@@ -32,7 +32,7 @@ impl<D: Driver> Verbs<'_, D> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
         let mut network = driver.network().resources;
-        rule::accept_older(session, &owner.network, &mut network)?;
+        upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
         let mut own = endpoint.resources;
         let mut recorded_port = None;
@@ -57,7 +57,7 @@ impl<D: Driver> Verbs<'_, D> {
         }
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
-        rule::accept_older(session, &owner.network, &mut join.network)?;
+        upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
         rename(&mut join.endpoint);
         resources::check_all(session, &join.endpoint)?;

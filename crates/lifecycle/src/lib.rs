@@ -10,6 +10,7 @@
 //! | `network` | what endpoints share, and when it is deleted |
 //! | `resources` | one module for each kind of resource: create and compare |
 //! | `session` | the kernel during one call |
+//! | `upgrade` | networks of the releases 6580995 and 1d1cf5d |
 
 #![forbid(unsafe_code)]
 
@@ -31,6 +32,7 @@ mod resources;
 mod session;
 mod status;
 mod unused;
+mod upgrade;
 mod verbs;
 mod veth;
 

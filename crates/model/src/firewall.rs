@@ -219,12 +219,12 @@ pub trait Firewall {
         false
     }
 
-    /// Whether `network` may lack what newer versions of this program create: an older version has made its rules, and no
-    /// ADD or REPAIR has completed them since. CHECK accepts that.
+    /// Whether `network` may lack objects, because 6580995 or 1d1cf5d has made its rules, and no ADD or REPAIR has
+    /// completed them since. CHECK accepts that.
     ///
     /// # Errors
     /// When the rules cannot be read.
-    fn has_older_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
+    fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
     }
 
@@ -238,7 +238,7 @@ pub trait Firewall {
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
     /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and none
-    /// if the network [has older rules](Firewall::has_older_rules).
+    /// if the network [has outdated rules](Firewall::has_outdated_rules).
     ///
     /// # Errors
     /// When the rules cannot be read.

@@ -40,6 +40,7 @@ mod sandbox_routing;
 mod shaping;
 mod state_files;
 mod tuning;
+mod upgrade;
 
 pub use backend::Backend;
 pub use chained::{Adjustment, Chained, Cleanup};

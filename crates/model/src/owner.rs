@@ -16,9 +16,6 @@ const ROUTE_METRICS: u32 = 1 << 30;
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
 const ALIAS: usize = 255;
 
-/// The words behind the tag in comments of what an older version has created.
-const OLDER: &str = " from an older version";
-
 /// The link group (`IFLA_GROUP`) of the endpoints of `network`.
 ///
 /// It is at least 2^30, so that it is not the kernel's default group 0. It is below 2^31, because some tools print
@@ -291,21 +288,6 @@ impl OwnerTag {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), 128)
     }
 
-    /// The comment of something that an older version of this program has created, from its earlier comment.
-    #[must_use]
-    pub fn older_comment(comment: &str) -> String {
-        match comment.split_at_checked(33) {
-            Some((tag, names)) if !Self::is_older(comment) => cut(format!("{tag}{OLDER}{names}"), 128),
-            _ => comment.to_owned(),
-        }
-    }
-
-    /// Whether [`OwnerTag::older_comment`] has made the comment.
-    #[must_use]
-    pub fn is_older(comment: &str) -> bool {
-        comment.get(33..).is_some_and(|rest| rest.starts_with(OLDER))
-    }
-
     /// The first 16 hexadecimal digits of the SHA-512 hash of a text.
     #[must_use]
     pub fn short_hash(text: &str) -> String {
@@ -409,20 +391,6 @@ mod tests {
         assert!(comment.ends_with(", net: web, if: eth0, id: c0ffee"), "{comment}");
         assert_eq!(OwnerTag::read_container_hash(&owner.comment()), None);
         assert_eq!(OwnerTag::read_container_hash(""), None);
-    }
-
-    #[test]
-    fn a_comment_says_once_that_it_is_from_an_older_version() {
-        let older = OwnerTag::older_comment(&OwnerTag::shared_comment("web"));
-        assert!(older.ends_with(" from an older version, net: web"), "{older}");
-        assert_eq!(
-            (OwnerTag::older_comment(&older), OwnerTag::read(&older)),
-            (older.clone(), Some(OwnerTag::shared("web")))
-        );
-        assert!(OwnerTag::is_older(&older) && !OwnerTag::is_older(&OwnerTag::shared_comment("web")));
-        let longest = OwnerTag::older_comment(&OwnerTag::shared_comment(&"x".repeat(200)));
-        assert!(longest.len() == 128 && OwnerTag::is_older(&longest), "{longest}");
-        assert_eq!(OwnerTag::older_comment("mine"), "mine");
     }
 
     #[test]

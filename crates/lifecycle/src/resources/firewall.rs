@@ -50,8 +50,8 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
 }
 
-/// Installs the firewall's part if something of it is missing or different, or from an older version.
+/// Installs the firewall's part if something of it is missing or different, or from 6580995 or 1d1cf5d.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    let is_older = !intents.is_empty() && kernel.firewall().has_older_rules(&owner.network)?;
-    if is_older || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
+    let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
+    if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

@@ -2,7 +2,7 @@
 
 use cni::Error;
 use model::errno::ENOENT;
-use model::{Change, Kernel, Netns, RoutingRule, SharedResource};
+use model::{Change, Kernel, Netns, RoutingRule};
 
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
@@ -15,21 +15,6 @@ pub(super) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(),
         return Ok(());
     }
     Err(missing(format!("routing rule {}: {rule} on the host", rule.priority)))
-}
-
-/// Removes the rules and the routes of last resort from a network's resources if the network may lack them, because an older version has
-/// created it.
-pub(crate) fn accept_older(
-    session: &mut Session<'_>,
-    network: &str,
-    resources: &mut Vec<SharedResource>,
-) -> Result<(), Error> {
-    let is_rule =
-        |resource: &SharedResource| matches!(resource, SharedResource::Rule(_) | SharedResource::Unreachable(_));
-    if resources.iter().any(is_rule) && session.kernel.firewall().has_older_rules(network)? {
-        resources.retain(|resource| !is_rule(resource));
-    }
-    Ok(())
 }
 
 /// Deletes the rules of a network. It has some if it is internal, or was when its endpoints were attached.

@@ -247,7 +247,7 @@ fn routing_rules_may_be_missing_if_the_kernel_has_none_of_that_ip_version() {
     assert!(driver.check(&memory, Some(&result)).unwrap_err().msg.starts_with("routing rule "));
 }
 
-/// Older versions created fewer routing rules and firewall rules.
+/// 6580995 and 1d1cf5d create fewer routing rules and firewall rules.
 #[test]
 fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
     let mut driver = Described::bridge();
@@ -261,10 +261,10 @@ fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
     }
     assert!(memory.firewall_state_mut().tamper(&eth0(), &isolate));
     driver.check(&memory, Some(&result)).unwrap_err();
-    memory.firewall_state_mut().make_older("web");
+    memory.firewall_state_mut().make_outdated("web");
     driver.check(&memory, Some(&result)).unwrap();
     lifecycle::Verbs::new(&driver, Some(&driver)).repair(&mut memory, &eth0(), SANDBOX, Some(&result)).unwrap();
-    assert!(!memory.firewall().has_older_rules("web").unwrap());
+    assert!(!memory.firewall().has_outdated_rules("web").unwrap());
     driver.check(&memory, Some(&result)).unwrap();
     assert!(memory.rules().unwrap().iter().any(|rule| rule.belongs_to("web")));
 }

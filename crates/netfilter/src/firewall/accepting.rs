@@ -104,7 +104,7 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // Earlier versions did not record what other tables accept.
+                // 6580995 and 1d1cf5d did not record what other tables accept.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 differences.extend(self.compare_zone(intents, &accepts)?);

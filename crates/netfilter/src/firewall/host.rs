@@ -6,7 +6,7 @@ use model::{Backend, Family, Intent, KernelError, Owner};
 use crate::conntrack::IsOwnAddress;
 use crate::iptables::{accept, programs};
 use crate::nftables::other_tables::ASK_FIREWALLD;
-use crate::nftables::{Required, layout, modules, ruleset};
+use crate::nftables::{Required, modules, ruleset, upgrade};
 use crate::wire::{Answer, Nft};
 
 /// The firewall of the network namespace in which it is first used.
@@ -14,7 +14,7 @@ use crate::wire::{Answer, Nft};
 pub struct HostFirewall {
     /// The socket, once it was needed.
     nft: Option<Result<Nft, KernelError>>,
-    /// The answers to [`layout::QUESTIONS`], until [`HostFirewall::upgrade`] has used them.
+    /// The answers to [`upgrade::QUESTIONS`], until [`HostFirewall::upgrade`] has used them.
     versions: Vec<Answer>,
     /// Whether the kernel has the modules for our rules, once it was needed.
     has_modules: Option<Result<(), KernelError>>,
@@ -70,22 +70,22 @@ impl HostFirewall {
     pub(super) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, versions, has_modules, .. } = self;
         let open = || {
-            let questions = [&layout::QUESTIONS[..], &modules::QUESTIONS].concat();
+            let questions = [&upgrade::QUESTIONS[..], &modules::QUESTIONS].concat();
             let (nft, view) = Nft::open(&questions)?;
             *versions = view.answers;
-            let examples = versions.split_off(layout::QUESTIONS.len());
+            let examples = versions.split_off(upgrade::QUESTIONS.len());
             *has_modules = examples.iter().any(Answer::exists).then_some(Ok(()));
             Ok(nft)
         };
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
     }
 
-    /// Upgrades our tables if an older version has made them. Everything but CHECK calls it before it looks at them.
+    /// Upgrades our tables if their layout is outdated. Everything but CHECK calls it before it looks at them.
     pub(super) fn upgrade(&mut self) -> Result<(), KernelError> {
         self.nft()?;
         let versions = std::mem::take(&mut self.versions);
         let Some(nft) = self.nft()? else { return Ok(()) };
-        layout::older_tables(&versions).try_for_each(|table| layout::upgrade(nft, table))
+        upgrade::outdated_tables(&versions).try_for_each(|table| upgrade::upgrade(nft, table))
     }
 
     /// Checks whether a backend can be used.

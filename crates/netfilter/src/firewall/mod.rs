@@ -17,7 +17,7 @@ use model::{Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, Ow
 use crate::errors::Errors;
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::iptables::tables::has_chain;
-use crate::nftables::{layout, older_vxlan, reference, ruleset, vxlan_senders};
+use crate::nftables::{reference, ruleset, upgrade, vxlan_senders};
 
 impl Firewall for HostFirewall {
     fn preferred(&mut self) -> Backend {
@@ -36,9 +36,9 @@ impl Firewall for HostFirewall {
         publishing::use_iptables(intents) || self.forwards_by_programs(intents)
     }
 
-    fn has_older_rules(&mut self, network: &str) -> Result<bool, KernelError> {
+    fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
-        layout::has_older_rules(nft, network)
+        upgrade::has_outdated_rules(nft, network)
     }
 
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
@@ -55,7 +55,7 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        if self.has_older_rules(&owner.network)? {
+        if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
         let intents = self.with_backends(intents);
@@ -120,7 +120,7 @@ impl Firewall for HostFirewall {
                 let mut errors = Errors::default();
                 let mut nft = errors.take(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    errors.add(layout::upgrade_all(nft));
+                    errors.add(upgrade::upgrade_all(nft));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, accepting::delete_accepts));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
@@ -143,14 +143,14 @@ impl HostFirewall {
         vxlan_senders::of_other_control_planes(self.required_nft()?)
     }
 
-    /// Upgrades the overlays of the first layout. Only `overlay-agent` calls it, when it starts: its earlier version went on writing
-    /// hosts to them.
+    /// Upgrades the overlays of 1d1cf5d. Only `overlay-agent` calls it, when it starts: the agent of that release went
+    /// on writing hosts to them.
     ///
     /// # Errors
     /// When the kernel refuses the change.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
-        self.nft()?.map_or(Ok(()), |nft| older_vxlan::upgrade(nft, true))
+        self.nft()?.map_or(Ok(()), |nft| upgrade::overlays::upgrade(nft, true))
     }
 
     /// Accepts VXLAN packets of an overlay from these hosts only, if ADD has created it with

@@ -3,7 +3,7 @@
 //! Each firewall feature has a module that describes its sets, chains and rules with the types in `definition`.
 //! `required` says which of them an intent needs, and `ruleset` creates, compares and deletes them. Published ports
 //! (`ports`) and the senders of VXLAN packets (`vxlan_senders`) have more elements than ADD can look up one by one, so they
-//! plan the changes of their elements themselves. `layout` upgrades the tables of older versions.
+//! plan the changes of their elements themselves. `upgrade` replaces the tables of an outdated layout.
 
 mod conflict;
 pub(crate) mod definition;
@@ -11,10 +11,8 @@ pub(crate) mod forwarding;
 mod gateway_mode;
 pub(crate) mod ingress;
 mod isolation;
-pub(crate) mod layout;
 mod masquerade;
 pub(crate) mod modules;
-pub(crate) mod older_vxlan;
 pub(crate) mod other_tables;
 mod overlay;
 mod port_maps;
@@ -24,6 +22,7 @@ mod required;
 mod router_advertisements;
 pub(crate) mod ruleset;
 mod spoof_check;
+pub(crate) mod upgrade;
 mod vxlan;
 pub(crate) mod vxlan_senders;
 

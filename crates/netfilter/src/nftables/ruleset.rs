@@ -179,7 +179,7 @@ fn plan_element(
         Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &found))
         }
-        // The comment of a user changes when ADD has completed what an older version had created.
+        // The comment of a user changes when ADD has completed a network of 6580995 or 1d1cf5d.
         Some(found) if (&found.verdict, &found.comment) == (&wanted.verdict, &wanted.comment) => Ok(Vec::new()),
         // It belongs to a shared chain, so another network needs it.
         Some(found) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &found)?),

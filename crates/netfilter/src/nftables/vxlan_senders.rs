@@ -12,9 +12,9 @@ use std::net::IpAddr;
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 
 use crate::nftables::definition::{Chain, INET};
-use crate::nftables::older_vxlan;
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{self, is_of, look_up};
+use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
 use crate::wire::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 
@@ -68,7 +68,7 @@ impl Wanted {
         let uses = seen.answers.first().and_then(Answer::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
         match &found {
-            None if older_vxlan::has(nft, network)? => return Ok((seen.generation, Vec::new())),
+            None if upgrade::overlays::has(nft, network)? => return Ok((seen.generation, Vec::new())),
             Some(found) if found.comment == registration.comment && is_whole => return Ok((seen.generation, steps)),
             Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&registration.comment) => {
                 return Err(overlay.conflict(found));
@@ -180,7 +180,7 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, JUMPS, &[wanted.overlay.jump()])?);
     }
-    if !differences.is_empty() && older_vxlan::has(nft, network)? {
+    if !differences.is_empty() && upgrade::overlays::has(nft, network)? {
         differences.clear();
     }
     Ok(differences)
@@ -204,5 +204,5 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
         steps.extend(registrations.into_iter().map(Step::DeleteElement));
         Ok((Some(generation), steps))
     })?;
-    older_vxlan::delete(nft, network)
+    upgrade::overlays::delete(nft, network)
 }

@@ -74,7 +74,7 @@ fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
     networks.into_iter().map(endpoint).collect()
 }
 
-/// Networks with rules that the first layout does not have.
+/// Networks with rules that layout 1 (6580995, 1d1cf5d) does not have.
 const NEWER: [&str; 2] = ["trusted", "mail"];
 
 fn connect_all(firewall: &mut HostFirewall) {
@@ -102,7 +102,7 @@ fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
         let expected = std::fs::read_to_string(&golden).unwrap();
         assert!(
             listed == expected,
-            "the rules are not those of {}: change VERSION in nftables/layout.rs, because hosts with running containers keep \
+            "the rules are not those of {}: change VERSION in nftables/definition.rs, because hosts with running containers keep \
              the old rules otherwise\n{listed}",
             golden.display()
         );
@@ -173,7 +173,7 @@ fn del_and_gc_delete_what_an_older_version_has_created() {
     }
 }
 
-/// An older plugin may still run while a newer one upgrades the tables.
+/// A plugin of 6580995 or 1d1cf5d may still run while a newer one upgrades the tables.
 #[test]
 fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
     in_namespace(|| {
@@ -191,7 +191,7 @@ fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
     });
 }
 
-/// An overlay whose hosts `overlay-agent` finds, and how the first layout stored it. The agent goes on writing there until it is
+/// An overlay whose hosts `overlay-agent` finds, and how 1d1cf5d stores it. The agent goes on writing there until it is
 /// restarted.
 #[test]
 fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {

@@ -152,7 +152,7 @@ impl Entry {
         OwnerTag::read(&self.comment).is_some_and(|own| own == *tag)
     }
 
-    /// Whether both are the same publication. The first released versions did not store whether there is a default route.
+    /// Whether both are the same publication. 6580995 and 1d1cf5d did not store `has_default_route`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         *self == Self { has_default_route: self.has_default_route, ..other.clone() }
     }

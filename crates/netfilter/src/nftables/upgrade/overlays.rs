@@ -1,7 +1,7 @@
-//! The overlays of the first layout, in which one chain looked up the hosts of all of them.
+//! The overlays of 1d1cf5d, in which one chain looks up the hosts of all of them.
 //!
-//! `overlay-agent` goes on writing hosts to these sets until it is restarted. So they are replaced when its new version starts, or
-//! by any program if no overlay needs it.
+//! The `overlay-agent` of that release goes on writing hosts to these sets until it is restarted. So they are replaced
+//! when a later one starts, or by any plugin if no overlay needs the agent.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
@@ -23,19 +23,19 @@ static UNDERLAYS6: Set = set("vxlan_underlays6", &[DataType::Ifname, DataType::P
 /// In the order of [`Senders::sets`].
 const SENDERS: [&Set; 4] = [&HOSTS4, &HOSTS6, &DEVICES, &UNDERLAYS6];
 
-/// Whether a network has an overlay of the first layout.
-pub(super) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
+/// Whether a network has an overlay of 1d1cf5d.
+pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
 /// Deletes the overlays of a network. They come first, because `overlay-agent` adds hosts as long as they exist.
-pub(super) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-    delete_elements(nft, &[&NETWORKS], &is_own)?;
-    delete_elements(nft, &SENDERS, &is_own)
+pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
+    let shared = OwnerTag::shared(network);
+    delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
+    delete_elements(nft, &SENDERS, &|tag| *tag == shared)
 }
 
-/// Replaces the overlays of the first layout. Only `overlay-agent` replaces those whose hosts it finds.
+/// Replaces the overlays of 1d1cf5d. Only `overlay-agent` replaces those whose hosts it finds.
 pub(crate) fn upgrade(nft: &mut Nft, by_agent: bool) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
@@ -47,24 +47,24 @@ pub(crate) fn upgrade(nft: &mut Nft, by_agent: bool) -> Result<(), KernelError> 
         if !exists || needs_agent && !by_agent {
             return Ok((None, Vec::new()));
         }
+
         let senders = nft.elements(&SENDERS)?;
         let mut steps = seen.create_chains(nft)?;
         for Element { key: place, comment, .. } in overlays {
             let [a, b, _, _, c, d, e, _] = place[..] else { continue };
             let overlay = Overlay { port: u16::from_be_bytes([a, b]), vni: u32::from_be_bytes([0, c, d, e]) };
-            let sets = SENDERS.into_iter().zip(Senders::of(overlay).sets());
-            // The place of the overlay is before a host, and behind an interface.
-            let take_over = |(old, new): (&Set, &'static Set)| {
-                let own = senders.iter().filter(move |sender| sender.set.name == old.name);
-                let value = |sender: &Element| {
-                    let value = sender.key.strip_prefix(&place[..]).or_else(|| sender.key.strip_suffix(&place[..]))?;
-                    Some(Element::new(new, Key::default().bytes(value)))
-                };
-                own.filter_map(value).collect::<Vec<_>>()
-            };
             steps.extend(overlay.create(nft)?);
-            steps.extend(sets.flat_map(take_over).chain([overlay.registration(comment)]).map(Step::AddElement));
+            for (old_set, new_set) in SENDERS.into_iter().zip(Senders::of(overlay).sets()) {
+                for Element { key, .. } in senders.iter().filter(|sender| sender.set.name == old_set.name) {
+                    // The place of the overlay is before a host, and behind an interface.
+                    if let Some(sender) = key.strip_prefix(&place[..]).or_else(|| key.strip_suffix(&place[..])) {
+                        steps.push(Step::AddElement(Element::new(new_set, Key::default().bytes(sender))));
+                    }
+                }
+            }
+            steps.push(Step::AddElement(overlay.registration(comment)));
         }
+
         steps.push(Step::EnsureChain(INET, CHAIN.into()));
         steps.push(Step::FlushChain(INET, CHAIN.into()));
         steps.push(Step::DeleteChain(INET, CHAIN.into()));

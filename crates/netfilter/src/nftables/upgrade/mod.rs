@@ -1,7 +1,10 @@
-//! The version of our tables, and the upgrade of those that an older version of this program has made.
+//! Upgrades the tables of an outdated layout: layout 1, which the releases 6580995 and 1d1cf5d create. Layout 2 is that
+//! of 22bfaad and later.
 //!
-//! Objects in the kernel stay when the program is replaced, and connections depend on them. So one transaction replaces all
-//! chains and sets of an older layout. Only the sets of published ports stay as they are.
+//! Objects in the kernel stay when the binary is replaced, and connections depend on them. So one transaction replaces
+//! all chains and sets. Only the sets of published ports stay as they are.
+
+pub(crate) mod overlays;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -14,18 +17,18 @@ use crate::nftables::definition::{
 use crate::nftables::required::{BASES, KINDS, Required};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{
-    forwarding, gateway_mode, isolation, masquerade, older_vxlan, other_tables, overlay, port_maps,
-    router_advertisements, spoof_check,
+    forwarding, gateway_mode, isolation, masquerade, other_tables, overlay, port_maps, router_advertisements,
+    spoof_check,
 };
 use crate::wire::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
 
-/// The beginning of the names of all versions. The first layout had no such chain.
+/// The beginning of the names of all versions. Layout 1 has no such chain.
 const VERSIONS: &str = "layout-";
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
 
-/// Chains with a hook that had other names.
-static OLDER_CHAINS: [(Table, &str, &Base); 7] = [
+/// Chains with a hook that have other names in layout 1.
+static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (INET, "postrouting", &masquerade::BASE),
     (INET, "forward", &isolation::BASE),
     (INET, "inbound", &gateway_mode::BASE),
@@ -35,8 +38,8 @@ static OLDER_CHAINS: [(Table, &str, &Base); 7] = [
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
-/// Shared chains whose names began with another word.
-static OLDER_KINDS: [(&str, &ChainKind); 9] = [
+/// Shared chains whose names begin with another word in layout 1.
+static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("outside-", &masquerade::SUBNET),
     ("internal-", &isolation::INTERNAL),
     ("isolated-", &isolation::WITHOUT_ICC),
@@ -48,12 +51,12 @@ static OLDER_KINDS: [(&str, &ChainKind); 9] = [
     ("inbound6-routed-", gateway_mode::KINDS[3]),
 ];
 
-/// Maps that had the elements of [`USERS`].
-const OLDER_USERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
+/// The maps of layout 1 that have the elements of [`USERS`].
+const LAYOUT_1_USERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
-/// Sets that had other names, and those that take over their elements. Without one, the elements follow from the shared
-/// chains.
-static OLDER_SETS: [(Table, &str, Option<&Set>); 18] = [
+/// Sets that have other names in layout 1, and those that take over their elements. Without one, the elements follow
+/// from the shared chains.
+static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (INET, "masq4", None),
     (INET, "masq6", None),
     (INET, "guard_in", None),
@@ -74,71 +77,74 @@ static OLDER_SETS: [(Table, &str, Option<&Set>); 18] = [
     (BRIDGE, "ports", Some(spoof_check::SETS[1])),
 ];
 
-/// Addresses in zones of firewalld, one for each container.
-static OLDER_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
+/// Addresses in zones of firewalld in layout 1, one for each container.
+static LAYOUT_1_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
 /// Whether our tables exist, and whether they have the current version.
 pub(crate) const QUESTIONS: [Question<'static>; 4] =
     [Question::Table(INET), Question::Chain(INET, VERSION), Question::Table(BRIDGE), Question::Chain(BRIDGE, VERSION)];
 
-/// Those of our tables that an older version has made. `answers` are those to [`QUESTIONS`].
-pub(crate) fn older_tables(answers: &[Answer]) -> impl Iterator<Item = Table> {
-    let is_older = |answers: &[Answer]| matches!(answers, [Answer::Table(_), Answer::Absent]);
-    TABLES.into_iter().zip(answers.chunks(2)).filter(move |(_, answers)| is_older(answers)).map(|(table, _)| table)
+/// The tables whose layout is outdated. `answers` are those to [`QUESTIONS`].
+pub(crate) fn outdated_tables(answers: &[Answer]) -> impl Iterator<Item = Table> {
+    let tables = TABLES.into_iter().zip(answers.chunks(2));
+    tables.filter(|(_, answers)| matches!(answers, [Answer::Table(_), Answer::Absent])).map(|(table, _)| table)
 }
 
-/// Whether a network may lack what newer versions create: its rules are from an older version, and no ADD or REPAIR has
-/// completed them since.
-pub(crate) fn has_older_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
-    let is_older = older_tables(&nft.ask(&QUESTIONS)?.answers).next().is_some();
+/// Whether the rules of a network are from an outdated layout, and no ADD or REPAIR has completed them since.
+pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
+    if outdated_tables(&nft.ask(&QUESTIONS)?.answers).next().is_some() {
+        return Ok(true);
+    }
+
     let network = OwnerTag::network_hash(network);
-    let is_own = |user: &Element| {
-        OwnerTag::is_older(&user.comment) && OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)
-    };
-    Ok(is_older || nft.elements(&[&USERS])?.iter().any(is_own))
+    let users = nft.elements(&[&USERS])?;
+    let mut outdated = users.iter().filter(|user| OwnerTag::is_outdated(&user.comment));
+    Ok(outdated.any(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)))
 }
 
-/// Upgrades all of our tables. This also finds chains that an older version has created since the last upgrade, because it was
-/// still running.
+/// Upgrades all of our tables. This also finds chains that a plugin of 6580995 or 1d1cf5d has created since the last
+/// upgrade, because it was still running.
 pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
     let exist = nft.ask(&TABLES.map(Question::Table))?.answers;
     let tables = TABLES.into_iter().zip(exist).filter(|(_, answer)| answer.exists());
     tables.into_iter().try_for_each(|(table, _)| upgrade(nft, table))
 }
 
-/// Replaces the chains and sets of older versions in one transaction: packets pass either the old rules or the new ones.
+/// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
-        older_vxlan::upgrade(nft, false)?;
+        overlays::upgrade(nft, false)?;
     }
+
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
         upgrade.replace_chains(nft, table)?;
-        if upgrade.has_version && !upgrade.has_older_names {
+        if upgrade.has_version && !upgrade.has_layout_1_names {
             // Another process has upgraded the table meanwhile.
             return Ok((None, Vec::new()));
         }
+
         upgrade.replace_sets(nft, table)?;
         Ok((Some(generation), upgrade.plan(nft, table)?))
     })
 }
 
-/// Parses a name of a shared chain with an older beginning.
-fn parse_older_name(name: &str) -> Option<SharedChain> {
-    let (rest, kind) = OLDER_KINDS.iter().find_map(|(older, kind)| Some((name.strip_prefix(older)?, kind)))?;
+/// Parses the name that a shared chain has in layout 1.
+fn parse_layout_1_name(name: &str) -> Option<SharedChain> {
+    let (rest, kind) = LAYOUT_1_KINDS.iter().find_map(|(prefix, kind)| Some((name.strip_prefix(prefix)?, kind)))?;
     SharedChain::parse(&format!("{}-{rest}", kind.prefix), &KINDS)
 }
 
 fn parse_name(name: &str) -> Option<SharedChain> {
-    SharedChain::parse(name, &KINDS).or_else(|| parse_older_name(name))
+    SharedChain::parse(name, &KINDS).or_else(|| parse_layout_1_name(name))
 }
 
 /// What a table should have, and what has to be deleted before.
 #[derive(Default)]
 struct Upgrade {
     has_version: bool,
-    has_older_names: bool,
+    has_layout_1_names: bool,
     /// Names of chains.
     old_chains: Vec<String>,
     /// Names of sets.
@@ -163,13 +169,14 @@ impl Upgrade {
                 self.overlays.push(overlay);
                 continue;
             }
-            let older = OLDER_CHAINS.iter().find(|(of, older, _)| (*of, *older) == (table, name.as_str()));
-            if let Some(base) = current.get(&name).copied().or(older.map(|(.., base)| *base)) {
+
+            let renamed = LAYOUT_1_CHAINS.iter().find(|(of, old_name, _)| (*of, *old_name) == (table, name.as_str()));
+            if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
                 self.new.add_base(base);
             } else if parse_name(&name).is_none() && !name.starts_with(VERSIONS) {
                 continue;
             }
-            self.has_older_names |= older.is_some() || parse_older_name(&name).is_some();
+            self.has_layout_1_names |= renamed.is_some() || parse_layout_1_name(&name).is_some();
             self.old_chains.push(name);
         }
         Ok(())
@@ -179,12 +186,12 @@ impl Upgrade {
     fn replace_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         for (name, stored) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
-            let older = OLDER_SETS.iter().find(|(of, older, _)| (*of, *older) == (table, name.as_str()));
-            if let Some(set) = OLDER_ZONED.iter().find(|set| (set.table, set.name) == (table, name.as_str())) {
+            let renamed = LAYOUT_1_SETS.iter().find(|(of, old_name, _)| (*of, *old_name) == (table, name.as_str()));
+            if let Some(set) = LAYOUT_1_ZONED.iter().find(|set| (set.table, set.name) == (table, name.as_str())) {
                 self.take_over_addresses(nft.elements(&[set])?);
-            } else if name == USERS.name || OLDER_USERS.contains(&name.as_str()) {
+            } else if name == USERS.name || LAYOUT_1_USERS.contains(&name.as_str()) {
                 self.take_over_users(nft.elements_of(&name, &USERS)?);
-            } else if let Some(set) = current.copied().or(older.and_then(|(.., set)| *set)) {
+            } else if let Some(set) = current.copied().or(renamed.and_then(|(.., set)| *set)) {
                 if let Some(base) = BASES.iter().find(|base| base.sets.contains(&set)) {
                     self.new.add_base(base);
                 }
@@ -194,7 +201,7 @@ impl Upgrade {
                 if set.value != Value::Verdict {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
-            } else if older.is_none() {
+            } else if renamed.is_none() {
                 continue;
             }
             self.old_sets.push(name);
@@ -207,6 +214,7 @@ impl Upgrade {
         for address in addresses {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
+
             // firewalld's table has another handle, so the next ADD of the address adds it again.
             self.new.elements.push(forwarding::zoned_element(0, subnet.into()));
             let chain = SharedChain::of_subnet(&forwarding::ACCEPT, "", subnet.into());
@@ -216,18 +224,18 @@ impl Upgrade {
     }
 
     fn add_chain(&mut self, chain: SharedChain) {
-        if !self.new.chains.iter().any(|one| one.name() == chain.name()) {
+        if !self.new.chains.iter().any(|other| other.name() == chain.name()) {
             self.new.add_base(chain.kind.base);
             self.new.chains.push(chain);
         }
     }
 
-    /// Their networks may lack what newer versions create, so the comments say that they are older.
+    /// Their networks may lack what 22bfaad and later releases create, so the comments mark them as outdated.
     fn take_over_users(&mut self, users: Vec<Element>) {
         for user in users {
             let Some(chain) = user.target().and_then(parse_name) else { continue };
             let hash = Key::default().bytes(&user.key[..8]);
-            self.new.elements.push(chain.user(hash, OwnerTag::older_comment(&user.comment)));
+            self.new.elements.push(chain.user(hash, OwnerTag::outdated_comment(&user.comment)));
             self.add_chain(chain);
         }
     }
@@ -241,6 +249,7 @@ impl Upgrade {
         steps.extend(old_sets.iter().map(|name| Step::FlushSet(table, name.clone())));
         steps.extend(old_sets.into_iter().map(|name| Step::DeleteSet(table, name)));
         steps.extend(old_chains.into_iter().map(|name| Step::DeleteChain(table, name)));
+
         steps.extend(create_version(table));
         for base in bases {
             steps.extend(base.create_objects());
@@ -251,9 +260,10 @@ impl Upgrade {
             steps.push(Step::FlushChain(table, chain.name.clone()));
             steps.extend(chain.add_rules());
         }
+
         let mut places = HashSet::new();
         let derived = chains.iter().flat_map(SharedChain::elements);
-        let new = derived.chain(elements).filter(|one| places.insert((one.set.name, one.key.clone())));
+        let new = derived.chain(elements).filter(|element| places.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
         steps.extend(other_tables::create(nft, &forwarding::accepts(&chains))?);
         Ok(steps)

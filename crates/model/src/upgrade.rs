@@ -1,0 +1,42 @@
+//! Marks the firewall objects that were taken over from the releases 6580995 and 1d1cf5d.
+
+use crate::owner::{OwnerTag, cut};
+
+/// The words behind the tag in the comment of such an object. They are a format: 22bfaad writes them, too.
+const OUTDATED: &str = " from an older version";
+
+impl OwnerTag {
+    /// The comment of an object that is taken over, from the comment that it had.
+    #[must_use]
+    pub fn outdated_comment(comment: &str) -> String {
+        match comment.split_at_checked(33) {
+            Some((tag, names)) if !Self::is_outdated(comment) => cut(format!("{tag}{OUTDATED}{names}"), 128),
+            _ => comment.to_owned(),
+        }
+    }
+
+    /// Whether [`OwnerTag::outdated_comment`] has made the comment.
+    #[must_use]
+    pub fn is_outdated(comment: &str) -> bool {
+        comment.get(33..).is_some_and(|rest| rest.starts_with(OUTDATED))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_says_once_that_it_is_outdated() {
+        let outdated = OwnerTag::outdated_comment(&OwnerTag::shared_comment("web"));
+        assert!(outdated.ends_with(" from an older version, net: web"), "{outdated}");
+        assert_eq!(
+            (OwnerTag::outdated_comment(&outdated), OwnerTag::read(&outdated)),
+            (outdated.clone(), Some(OwnerTag::shared("web")))
+        );
+        assert!(OwnerTag::is_outdated(&outdated) && !OwnerTag::is_outdated(&OwnerTag::shared_comment("web")));
+        let longest = OwnerTag::outdated_comment(&OwnerTag::shared_comment(&"x".repeat(200)));
+        assert!(longest.len() == 128 && OwnerTag::is_outdated(&longest), "{longest}");
+        assert_eq!(OwnerTag::outdated_comment("mine"), "mine");
+    }
+}
