@@ -10,6 +10,7 @@ mod forward_accept;
 pub mod ingress_target;
 mod iptables;
 mod nftables;
+mod notifications;
 mod redirection;
 #[cfg(test)]
 mod testing;
@@ -21,3 +22,4 @@ pub use firewall::HostFirewall;
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::ports::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
+pub use notifications::{NFTABLES_GROUP, concerns_published_ports};

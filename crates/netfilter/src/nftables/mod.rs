@@ -15,7 +15,7 @@ mod masquerade;
 pub(crate) mod modules;
 pub(crate) mod other_tables;
 mod overlay;
-mod port_maps;
+pub(crate) mod port_maps;
 pub(crate) mod ports;
 pub(crate) mod reference;
 mod required;

@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 mod expression;
 mod message;
+mod notification;
 mod object;
 mod question;
 mod read;
@@ -12,6 +13,7 @@ mod socket;
 mod step;
 
 pub(crate) use expression::{Expression, FIRST, Selector, register};
+pub(crate) use notification::Notification;
 pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{ChainState, ListedChain, ListedRule, be32, expressions, rule_handle, verdict};

@@ -1,0 +1,61 @@
+//! The kernel's notifications of changed published ports.
+
+use model::Family;
+use netlink::messages;
+
+use crate::nftables::definition::INET;
+use crate::nftables::port_maps::maps;
+use crate::wire::Notification;
+
+/// The multicast group of `NETLINK_NETFILTER` in which the kernel reports changes of nf_tables (`NFNLGRP_NFTABLES`).
+pub const NFTABLES_GROUP: u32 = 7;
+
+/// Whether a datagram of [`NFTABLES_GROUP`] reports a change of the published ports, or may have deleted them.
+#[must_use]
+pub fn concerns_published_ports(datagram: &[u8]) -> bool {
+    messages(datagram).any(|message| match Notification::read(&message, INET) {
+        Some(Notification::TableOrSetDeleted) => true,
+        Some(Notification::ElementsChanged { set }) => {
+            Family::BOTH.iter().any(|family| maps(*family).published.name == set)
+        }
+        None => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink::Netlink;
+
+    use super::*;
+    use crate::nftables::port_maps::BASE;
+    use crate::testing::run_in_new_netns;
+    use crate::wire::{Element, Key, Nft, Step};
+
+    #[test]
+    fn only_changes_of_the_published_ports_are_of_concern() {
+        run_in_new_netns(|| {
+            let (mut nft, _) = Nft::open(&[]).unwrap();
+            let mut events = Netlink::open(netlink::NETFILTER).unwrap();
+            events.join(NFTABLES_GROUP).unwrap();
+            let mut is_of_concern = |steps: &[Step]| {
+                nft.commit(steps).unwrap();
+                let mut datagram = Vec::with_capacity(1 << 16);
+                let mut count = 0;
+                while events.socket().recv(&mut datagram, nix::libc::MSG_DONTWAIT).is_ok() {
+                    count += usize::from(concerns_published_ports(&datagram));
+                    datagram.clear();
+                }
+                count > 0
+            };
+
+            assert!(!is_of_concern(&Vec::from_iter(BASE.create_objects())));
+            let sets = maps(Family::V4);
+            let port = Element { data: vec![0; 8], ..Element::new(&sets.ports, Key::default().bytes(&[0; 8])) };
+            assert!(!is_of_concern(&[Step::AddElement(port)]));
+            let holder = Element { data: vec![0; 32], ..Element::new(&sets.published, Key::default().bytes(&[0; 12])) };
+            assert!(is_of_concern(&[Step::AddElement(holder.clone())]));
+            assert!(is_of_concern(&[Step::DeleteElement(holder)]));
+            assert!(is_of_concern(&[Step::DeleteSet(INET, sets.published.name.into())]));
+        });
+    }
+}
