@@ -97,6 +97,7 @@ fn handle(
     if environment.command == Ok(Command::Version) {
         return Ok(Reply::success(print_versions(plugin.versions())));
     }
+
     let request = read_request(plugin, environment, stdin)?;
     let outcome = if is_repair { plugin.repair(&request).map(|()| String::new()) } else { run(plugin, &request) };
     Ok(outcome.map_or_else(|error| Reply::failure(&error, Some(request.version)), Reply::success))
@@ -122,12 +123,14 @@ fn read_request(
     let Environment { command, container_id, netns, ifname, args, path, netns_override } = environment;
     let stdin = stdin().map_err(|error| Error::new(Code::Io, format!("error reading from stdin: {error}")))?;
     let conf = parse_conf(&stdin).map_err(|error| error.context("error unmarshall network config"))?;
+
     let root = Node::root(&conf);
     let network = root.string("name").map_err(|error| error.context("error unmarshall network config"))?;
     let network = network.unwrap_or_default().to_owned();
     validate_network_name(&network)?;
-    let unknown = |text| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {text}"));
-    let command = command.map_err(unknown)?;
+
+    let command =
+        command.map_err(|name| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {name}")))?;
     let version = root.string("cniVersion").map_err(|error| error.context("decoding version from network config"))?;
     let version = check_version(command, version.unwrap_or_default(), plugin.versions())?;
     Ok(Request { command, container_id, netns, ifname, args, path, netns_override, stdin, conf, network, version })

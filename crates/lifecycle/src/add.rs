@@ -1,7 +1,8 @@
 //! ADD: creates the network, the endpoint's link, asks for addresses, configures the rest, and returns the result.
 
 use cni::{AddResult, Error, Request};
-use model::{Change, Driver, Endpoint, Family, Link, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
+use model::interface::has_family;
+use model::{Change, Driver, Endpoint, Family, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
 
 use crate::errors::after_cleanup;
 use crate::resources::{self, firewall, route};
@@ -15,12 +16,13 @@ impl<D: Driver> Verbs<'_, D> {
     /// The cause. Nothing of this endpoint is left then, or the details say what could not be removed.
     pub fn add(&self, kernel: &mut dyn LockableKernel, owner: &Owner, sandbox: &str) -> Result<AddResult, Error> {
         let Self { driver, ipam, request } = *self;
-        let description = driver.endpoint(owner, kernel.random_mac());
+        let endpoint = driver.endpoint(owner, kernel.random_mac());
         let network = driver.network();
         let mut state = CallState::default();
-        let link = endpoint::create(kernel, &mut state, &network, owner, description.link.as_ref())?;
-        let attachment =
-            Attachment { driver, network: &network, endpoint: &description, owner, sandbox, link, request };
+
+        let link = endpoint::create(kernel, &mut state, &network, owner, endpoint.link.as_ref())?;
+
+        let attachment = Attachment { driver, network: &network, endpoint: &endpoint, owner, sandbox, link, request };
         let outcome = attachment.configure(kernel, &mut state, ipam);
         outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, owner, link)))
     }
@@ -51,40 +53,44 @@ impl<D: Driver> Attachment<'_, D> {
         if let Some(spec) = &endpoint.link {
             session.write_initial_sysctls(spec)?;
         }
+
         let lease = match ipam {
             Some(ipam) => ipam.add()?,
             None => AddResult::default(),
         };
         let mut join = driver.join(owner, sandbox, lease)?;
+
         if let Some(link) = self.link {
             // Set before the first firewall rule exists: DEL learns from the addresses which rules there can be.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            session.queue(
-                Netns::Host,
-                Change::Alias(LinkName::Index(link), owner.alias_with_name(&addresses, join.name.as_deref())),
-            );
+            let alias = owner.alias_with_name(&addresses, join.name.as_deref());
+            session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
         }
-        let own = match join.mac {
+        let link_resources = match join.mac {
             Some(mac) => {
                 session.set_mac(&owner.ifname, mac)?;
                 driver.endpoint(owner, mac).resources
             }
             None => endpoint.resources.clone(),
         };
-        resources::create_all(&mut session, &own)?;
-        let mut intents = firewall::intents(own.iter().chain(&join.endpoint));
+        resources::create_all(&mut session, &link_resources)?;
+
+        let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, owner, &intents)?;
+
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &owner.network, network.lifetime, &join.network)?;
         route::set_default_metrics(&mut session, self.request, &mut join.endpoint)?;
         resources::create_all(&mut session, &join.endpoint)?;
+
         if let Some(port) = &join.port {
             wait_for_port(&mut session, port)?;
         }
         if let Some(name) = &join.announce {
             announce(&mut session, name, &join.result)?;
         }
+
         report::complete(&mut session, join, sandbox)
     }
 }
@@ -92,12 +98,13 @@ impl<D: Driver> Attachment<'_, D> {
 /// Waits until a bridge port forwards. Before that the first packets of the container would be lost.
 fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
-    let link: Link = session.kernel.wait_up(&LinkName::Index(link.index))?;
+    let link = session.kernel.wait_up(&LinkName::Index(link.index))?;
     // Both ends of a new veth pair have the same MTU.
     session.set_unknown_mtu(link.mtu);
+
     match link.operstate_name() {
         "up" => Ok(()),
-        other => Err(Error::internal(format!("bridge port in error state: {other}"))
+        state => Err(Error::internal(format!("bridge port in error state: {state}"))
             .with_details(format!("{name} did not come up within two seconds; is its bridge up?"))),
     }
 }
@@ -108,15 +115,16 @@ fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
 fn announce(session: &mut Session<'_>, name: &str, result: &AddResult) -> Result<(), Error> {
     let link = session.link(Netns::Sandbox, name)?.unwrap_or_default();
     let Some(mac) = link.mac else { return Ok(()) };
-    let has_address = |family: Family| result.ips.iter().any(|ip| Family::of(ip.address.addr()) == family);
+
     let mut changes = Vec::with_capacity(2);
-    if has_address(Family::V4) {
+    if has_family(&result.ips, Family::V4) {
         changes.push(Change::ArpNotify(LinkName::Index(link.index), true));
     }
-    if has_address(Family::V6) {
+    if has_family(&result.ips, Family::V6) {
         let key = format!("net/ipv6/conf/{name}/ndisc_notify");
         session.write_sysctl(&Sysctl::optional(Netns::Sandbox, &key, "1"))?;
     }
+
     changes.push(Change::Mac(LinkName::Index(link.index), mac));
     Ok(session.kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?)
 }

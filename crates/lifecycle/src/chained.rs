@@ -4,10 +4,13 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 
 use cni::{AddResult, Attachment, Error};
-use model::{Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource};
+use model::{
+    Adjustment, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource,
+};
 
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
+use crate::gc::owners_of;
 use crate::resources::{self, firewall, ingress_target, shaping, source_routing, tuning, unreachable, vrf};
 use crate::session::{CallState, Session};
 
@@ -24,23 +27,29 @@ pub fn add_chained<C: Chained>(
     let host: &mut dyn Kernel = kernel;
     let adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
     let intents = firewall::intents(&adjustment.endpoint);
+
+    let outcome = apply(kernel, owner, adjustment, &intents);
+    outcome.map_err(|cause| after_cleanup(cause, delete(plugin, kernel, owner, &intents, &[])))
+}
+
+/// Creates what a plugin has described, and returns its result. `intents` are the firewall's part.
+fn apply(
+    kernel: &mut dyn LockableKernel,
+    owner: &Owner,
+    adjustment: Adjustment,
+    intents: &[Intent],
+) -> Result<AddResult, Error> {
+    let Adjustment { network, endpoint, mut result } = adjustment;
     let mut state = CallState::default();
-    let outcome = resources::create_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)
-        .and_then(|()| firewall::install(kernel, owner, &intents))
-        .and_then(|()| {
-            // Shared sysctls may open what the firewall must protect by then, so they come last.
-            let session = &mut Session::new(kernel, &mut state);
-            resources::ensure_all(session, &owner.network, LinkLifetime::UntilGc, &adjustment.network)
-        });
-    let mut result = adjustment.result;
-    let outcome = outcome.and_then(|()| {
-        let limits = adjustment.endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_)));
-        if limits { shaping::correct_result(kernel, &mut result, owner) } else { Ok(()) }
-    });
-    match outcome {
-        Ok(()) => Ok(result),
-        Err(cause) => Err(after_cleanup(cause, delete(plugin, kernel, owner, &intents, &[]))),
+    resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
+    firewall::install(kernel, owner, intents)?;
+    // Shared sysctls may open what the firewall must protect by then, so they come last.
+    resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
+
+    if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
+        shaping::correct_result(kernel, &mut result, owner)?;
     }
+    Ok(result)
 }
 
 /// DEL: removes what the plugin has added to the attachment of `owner`. `previous` is the result of the chain, if the
@@ -56,25 +65,26 @@ pub fn del_chained<C: Chained>(
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
     let addresses: Vec<IpAddr> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address.addr()).collect();
+
     // A result that the plugin cannot use is as good as none.
-    let known = previous.and_then(|previous| plugin.adjust(owner, previous, &RefCell::new(host)).ok());
-    let known = known.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
-    delete(plugin, kernel, owner, &known, &addresses)
+    let adjustment = previous.and_then(|previous| plugin.adjust(owner, previous, &RefCell::new(host)).ok());
+    let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
+    delete(plugin, kernel, owner, &intents, &addresses)
 }
 
 fn delete<C: Chained>(
     plugin: &C,
     kernel: &mut dyn Kernel,
     owner: &Owner,
-    known: &[Intent],
+    intents: &[Intent],
     addresses: &[IpAddr],
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    for trace in plugin.cleanups(owner) {
-        match trace {
-            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(plugin, owner, Some(known))),
-            Cleanup::Tuning(folder) => {
-                tuning::restore(kernel, owner, &folder);
+    for cleanup in plugin.cleanups(owner) {
+        match cleanup {
+            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(plugin, owner, Some(intents))),
+            Cleanup::Tuning(directory) => {
+                tuning::restore(kernel, owner, &directory);
                 // Ignore errors, like `restore`: they would keep the rest of the chain from being detached.
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
@@ -100,10 +110,12 @@ pub fn check_chained<C: Chained>(
 ) -> Result<(), Error> {
     let is_of_reference = on_host::is_of_reference(&previous);
     let adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
+
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
     resources::check_all_shared(session, &adjustment.network)?;
     resources::check_all(session, &adjustment.endpoint)?;
+
     let mut intents = firewall::intents(&adjustment.endpoint);
     for intent in intents.iter_mut().filter(|_| is_of_reference) {
         if let Intent::Publish(publication) = intent
@@ -128,6 +140,7 @@ pub fn repair_chained<C: Chained>(
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
     let adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
+
     let mut state = CallState::default();
     resources::repair_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)?;
     firewall::repair(kernel, owner, &firewall::intents(&adjustment.endpoint))?;
@@ -145,14 +158,14 @@ pub fn gc_chained<C: Chained>(
     network: &str,
     valid: &[Attachment],
 ) -> Result<(), Error> {
-    let owners: Vec<Owner> =
-        valid.iter().map(|one| Owner::new(network, one.container_id.as_str(), one.ifname.as_str())).collect();
+    let owners = owners_of(network, valid);
     let mut failures = Failures::default();
+
     // The kinds of objects are the same for every owner.
-    for trace in plugin.cleanups(&Owner::new(network, "", "")) {
-        match trace {
+    for cleanup in plugin.cleanups(&Owner::new(network, "", "")) {
+        match cleanup {
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove_invalid(plugin, network, &owners)),
-            Cleanup::Tuning(folder) => failures.add(tuning::remove_invalid(kernel, network, &folder, &owners)),
+            Cleanup::Tuning(directory) => failures.add(tuning::remove_invalid(kernel, network, &directory, &owners)),
             Cleanup::Shaping => failures.add(shaping::remove_invalid(kernel, network, &owners)),
             Cleanup::Dns => failures.add(kernel.dns_server().remove_invalid(network, &owners)),
             // They are in the sandbox, and disappear with it.

@@ -26,6 +26,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel) -> Result<Vec<Owner>, Error>
         return Err(Error::new(Code::TryAgain, "the links of a network namespace cannot be listed")
             .with_details("so it is unknown whether its container is connected; try again"));
     }
+
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing.contains(&netns)));
     links.append(&mut in_sandboxes);
     let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));

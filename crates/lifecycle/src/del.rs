@@ -4,9 +4,9 @@ use cni::{AddResult, Error, Ip};
 use model::errno::ENODEV;
 use model::{Change, Driver, Intent, Kernel, Link, LinkName, LockableKernel, Mac, Netns, Owner, OwnerTag, Resource};
 
-use crate::check::{own_interface, recorded_mac};
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
+use crate::recorded::{recorded_mac, sandbox_interface};
 use crate::resources::bridge_entries;
 use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
@@ -26,8 +26,10 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
         let endpoint = driver.endpoint(owner, Mac([0; 6]));
-        let (first, last) = before_and_after_link(ipam);
-        failures.add(first.map_or(Ok(()), Ipam::del));
+
+        let (ipam_before, ipam_after) = before_and_after_link(ipam);
+        failures.add(ipam_before.map_or(Ok(()), Ipam::del));
+
         match &endpoint.link {
             Some(spec) if is_moved(spec) => moved::give_back(kernel, owner, &mut failures),
             Some(spec) if spec.netns == Netns::Sandbox => {
@@ -35,10 +37,11 @@ impl<D: Driver> Verbs<'_, D> {
             }
             Some(spec) => {
                 let link = failures.or_default(on_host::find(kernel, owner, spec, previous));
-                let known = link.as_ref().and_then(|link| intents_of_alias(driver, owner, link));
-                let known = known.or_else(|| previous.and_then(|result| intents_of_result(driver, owner, result)));
+                let intents = link.as_ref().and_then(|link| intents_of_alias(driver, owner, link));
+                let intents = intents.or_else(|| previous.and_then(|result| intents_of_result(driver, owner, result)));
+
                 let network = driver.network();
-                on_host::delete(kernel, owner, &network, link.as_ref(), known.as_deref(), &mut failures);
+                on_host::delete(kernel, owner, &network, link.as_ref(), intents.as_deref(), &mut failures);
                 // After the port: `overlay-agent` creates missing entries of containers that have one.
                 if let Some(bridge) = &network.bridge_entries {
                     failures.add(bridge_entries::delete(kernel, bridge, link.as_ref(), previous));
@@ -47,7 +50,8 @@ impl<D: Driver> Verbs<'_, D> {
             None if kernel.has_sandbox() => failures.add(bring_down(kernel, &endpoint.resources)),
             None => {}
         }
-        failures.add(last.map_or(Ok(()), Ipam::del));
+
+        failures.add(ipam_after.map_or(Ok(()), Ipam::del));
         failures.into_result()
     }
 }
@@ -69,8 +73,9 @@ pub(crate) fn undo<D: Driver>(
     link: Option<u32>,
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    let (first, last) = before_and_after_link(ipam);
-    failures.add(first.map_or(Ok(()), Ipam::del));
+    let (ipam_before, ipam_after) = before_and_after_link(ipam);
+    failures.add(ipam_before.map_or(Ok(()), Ipam::del));
+
     match driver.endpoint(owner, Mac([0; 6])).link {
         Some(spec) if is_moved(&spec) => moved::give_back(kernel, owner, &mut failures),
         Some(spec) if spec.netns == Netns::Sandbox => {
@@ -83,6 +88,7 @@ pub(crate) fn undo<D: Driver>(
             // Its alias has the addresses of the entries.
             let created = with_entries
                 .and_then(|link| kernel.link(Netns::Host, &LinkName::Index(link.index)).unwrap_or_default());
+
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
                 failures.add(bridge_entries::delete(kernel, bridge, created.as_ref(), None));
@@ -90,7 +96,8 @@ pub(crate) fn undo<D: Driver>(
         }
         None => {}
     }
-    failures.add(last.map_or(Ok(()), Ipam::del));
+
+    failures.add(ipam_after.map_or(Ok(()), Ipam::del));
     failures.into_result()
 }
 
@@ -120,10 +127,11 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 /// The firewall's part of an attachment with the addresses of `result`. `None` if `result` does not tell enough; then
 /// every rule of the owner is searched for.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
-    let mac = recorded_mac(own_interface(result, owner));
+    let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));
     let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
     let join = driver.join(owner, "", lease).ok()?;
+
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));
     let needs_mac = intents.iter().any(|intent| matches!(intent, Intent::SpoofCheck { .. }));
     (mac.is_some() || !needs_mac).then_some(intents)

@@ -17,25 +17,32 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[Attachment]) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
-        let owners: Vec<Owner> =
-            valid.iter().map(|one| Owner::new(name, one.container_id.as_str(), one.ifname.as_str())).collect();
+        let owners = owners_of(name, valid);
         let network = driver.network();
-        let (first, last) = before_and_after_link(ipam);
-        failures.add(first.map_or(Ok(()), |ipam| ipam.gc(valid)));
-        if let EndpointLinks::InSandboxes { kind } = network.endpoint_links {
-            failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));
-        } else if let Some(link) = driver.endpoint(&Owner::new(name, "", ""), Mac([0; 6])).link {
-            if is_moved(&link) {
-                failures.add(moved::remove_invalid(kernel, name, &owners));
-                failures.add(last.map_or(Ok(()), |ipam| ipam.gc(valid)));
-                return failures.into_result();
+
+        let (ipam_before, ipam_after) = before_and_after_link(ipam);
+        failures.add(ipam_before.map_or(Ok(()), |ipam| ipam.gc(valid)));
+
+        match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac([0; 6])).link) {
+            (EndpointLinks::InSandboxes { kind }, _) => {
+                failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));
             }
-            failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &owners));
-            if valid.is_empty() && network.lifetime == LinkLifetime::UntilGc {
-                failures.add(delete_unused_links(kernel, name, &network.resources));
+            (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, &owners)),
+            (_, Some(link)) => {
+                failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &owners));
+                if valid.is_empty() && network.lifetime == LinkLifetime::UntilGc {
+                    failures.add(delete_unused_links(kernel, name, &network.resources));
+                }
             }
+            (_, None) => {}
         }
-        failures.add(last.map_or(Ok(()), |ipam| ipam.gc(valid)));
+
+        failures.add(ipam_after.map_or(Ok(()), |ipam| ipam.gc(valid)));
         failures.into_result()
     }
+}
+
+/// The owners of some attachments of a network.
+pub(crate) fn owners_of(network: &str, attachments: &[Attachment]) -> Vec<Owner> {
+    attachments.iter().map(|Attachment { container_id, ifname }| Owner::new(network, container_id, ifname)).collect()
 }

@@ -8,6 +8,7 @@
 //! | `add`, `del`, `check`, `repair`, `gc`, `status`, `chained` | the verbs |
 //! | `endpoint` | the link between a sandbox and its network |
 //! | `network` | what endpoints share, and when it is deleted |
+//! | `recorded` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | one module for each kind of resource: create and compare |
 //! | `session` | the kernel during one call |
 //! | `upgrade` | networks of the releases 6580995 and 1d1cf5d |
@@ -26,6 +27,7 @@ mod errors;
 mod gc;
 mod ipam;
 mod network;
+mod recorded;
 mod repair;
 mod report;
 mod resources;

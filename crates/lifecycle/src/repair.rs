@@ -8,10 +8,10 @@ use model::{
     Network, Owner, OwnerTag, SharedResource, leaving_group,
 };
 
-use crate::check::{recorded_interface, recorded_mac, rename_link, required_result};
 use crate::del;
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{DRIFT, after_cleanup};
+use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
 use crate::resources::{self, firewall, route};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
@@ -31,14 +31,16 @@ impl<D: Driver> Verbs<'_, D> {
     ) -> Result<(), Error> {
         let Self { driver, ipam, request } = *self;
         let previous = &required_result(driver, owner, previous)?;
-        let inner = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        let endpoint = driver.endpoint(owner, recorded_mac(inner).unwrap_or(Mac([0; 6])));
+        let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
+        let endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
         let join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, inner, request };
+        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request };
+
         attached.check_exists(kernel)?;
         if let Some(ipam) = ipam {
             reserve_addresses(ipam, previous)?;
         }
+
         let outcome = attached.repair(kernel, driver.network());
         match attached.check_exists(kernel) {
             // A DEL at the same time may have deleted objects before they were restored.
@@ -58,7 +60,7 @@ struct Attached<'a> {
     /// The result of ADD.
     previous: &'a AddResult,
     /// The interface of the sandbox in the result.
-    inner: Option<&'a Interface>,
+    interface: Option<&'a Interface>,
     request: Option<&'a Request>,
 }
 
@@ -67,6 +69,7 @@ impl Attached<'_> {
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network) -> Result<(), Error> {
         let Self { owner, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
+
         // With the lock, the DEL of another endpoint cannot delete links that were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
@@ -75,21 +78,24 @@ impl Attached<'_> {
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
         let port = self.repair_link(session, owner.alias_with_name(&addresses, join.name.as_deref()))?;
         drop(lock);
-        let (mut own, mut joined) = (endpoint.resources.clone(), join.endpoint.clone());
-        let mut intents = firewall::intents(own.iter().chain(&join.endpoint));
+
+        let (mut link_resources, mut lease_resources) = (endpoint.resources.clone(), join.endpoint.clone());
+        let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
-            rename_link(&mut own, &link.name, &port);
-            rename_link(&mut joined, &link.name, &port);
+            rename_link(&mut link_resources, &link.name, &port);
+            rename_link(&mut lease_resources, &link.name, &port);
             // The reference plugins keep their check of MAC addresses in tables of their own.
             intents.retain(|intent| port == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
-        resources::repair_all(&mut Session::new(kernel, &mut state), &own)?;
+
+        resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
         firewall::repair(kernel, owner, &intents)?;
+
         let session = &mut Session::new(kernel, &mut state);
         resources::repair_all_shared(session, &owner.network, network.lifetime, &join.network)?;
-        route::set_missing_default_metrics(session, self.request, &mut joined)?;
-        resources::repair_all(session, &joined)
+        route::set_missing_default_metrics(session, self.request, &mut lease_resources)?;
+        resources::repair_all(session, &lease_resources)
     }
 
     /// Fails with [`DRIFT`] if the link does not exist, and with [`Code::UnknownContainer`] if DEL is deleting it.
@@ -101,6 +107,7 @@ impl Attached<'_> {
             Netns::Host => on_host::find_recorded(session, spec, self.previous)?,
             Netns::Sandbox => in_sandbox::find_described(session, spec)?,
         };
+
         if link.group == leaving_group(&self.owner.network) {
             let msg = format!("{} of {} is being disconnected", self.owner.ifname, self.owner.container);
             return Err(Error::new(Code::UnknownContainer, msg));
@@ -115,8 +122,9 @@ impl Attached<'_> {
                 && matches!(spec.kind, LinkKind::Bridge { .. })
                 && session.link(Netns::Host, &spec.name)?.is_none()
             {
-                let is_bridge = |found: &&Interface| found.sandbox.is_empty() && found.name == spec.name;
-                spec.mac = recorded_mac(self.previous.interfaces.iter().find(is_bridge)).or(spec.mac);
+                let bridge =
+                    self.previous.interfaces.iter().find(|link| link.sandbox.is_empty() && link.name == spec.name);
+                spec.mac = recorded_mac(bridge).or(spec.mac);
             }
         }
         Ok(())
@@ -124,17 +132,18 @@ impl Attached<'_> {
 
     /// Restores the settings of the link. Returns the name of its end on the host, if it has one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
-        let Self { owner, endpoint, previous, inner, .. } = *self;
+        let Self { owner, endpoint, previous, interface, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
         session.forget();
         if spec.netns == Netns::Host {
             on_host::repair(session, owner, spec, previous, alias)?;
         }
         self.repair_mac(session, spec)?;
+
         session.forget();
         match spec.netns {
-            Netns::Host => on_host::check(session, owner, spec, previous, inner).map(Some),
-            Netns::Sandbox => in_sandbox::check(session, owner, spec, inner).map(|()| None),
+            Netns::Host => on_host::check(session, owner, spec, previous, interface).map(Some),
+            Netns::Sandbox => in_sandbox::check(session, owner, spec, interface).map(|()| None),
         }
     }
 
@@ -142,7 +151,7 @@ impl Attached<'_> {
     fn repair_mac(&self, session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
         let Some(link) = session.link(Netns::Sandbox, &self.owner.ifname)? else { return Ok(()) };
         let is_other = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());
-        match recorded_mac(self.inner) {
+        match recorded_mac(self.interface) {
             Some(mac) if link.mac != Some(mac) && link.is_a(&spec.kind) && !is_other => {
                 session.set_mac(&self.owner.ifname, mac)?;
                 session.flush()
@@ -157,15 +166,14 @@ fn reserve_addresses(ipam: &dyn Ipam, previous: &AddResult) -> Result<(), Error>
     if ipam.check().is_ok() {
         return Ok(());
     }
+
     // If it has an error for another reason, ADD has it, too.
     let lease = ipam.add()?;
-    let is_reserved = |address: &ipnet::IpNet| lease.ips.iter().any(|ip| ip.address.addr() == address.addr());
-    match previous.ips.iter().find(|ip| !is_reserved(&ip.address)) {
-        None => Ok(()),
-        Some(ip) => {
-            let cause =
-                Error::new(Code::TryAgain, format!("the address {} cannot be reserved again", ip.address.addr()));
-            Err(after_cleanup(cause, ipam.del()))
+    for address in previous.ips.iter().map(|ip| ip.address.addr()) {
+        if lease.ips.iter().all(|ip| ip.address.addr() != address) {
+            let cause = Error::new(Code::TryAgain, format!("the address {address} cannot be reserved again"));
+            return Err(after_cleanup(cause, ipam.del()));
         }
     }
+    Ok(())
 }

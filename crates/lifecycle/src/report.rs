@@ -14,6 +14,7 @@ pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> 
             describe(interface, &link);
         }
     }
+
     match join.existing_links {
         Some(ExistingLinks::Loopback) => {
             let lo = session.link(Netns::Sandbox, "lo")?.unwrap_or_default();
@@ -46,10 +47,11 @@ fn add_link(
 ) -> Result<(), Error> {
     let mut interface = Interface { name: link.name.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
     describe(&mut interface, link);
-    let at = result.interfaces.len();
+
+    let index = result.interfaces.len();
     result.interfaces.push(interface);
     for address in session.kernel.addresses(netns, link.index)? {
-        result.ips.push(Ip { address, gateway: None, interface: Some(at) });
+        result.ips.push(Ip { address, gateway: None, interface: Some(index) });
     }
     Ok(())
 }

@@ -10,13 +10,13 @@ use crate::advice::explain;
 /// What one call has learnt of the kernel, and changes that wait to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct CallState {
-    links: Vec<KnownLink>,
+    links: Vec<CachedLink>,
     pending: Vec<(Netns, Change)>,
 }
 
 /// A link that this call has seen or created.
 #[derive(Debug)]
-struct KnownLink {
+struct CachedLink {
     netns: Netns,
     link: Link,
     created: bool,
@@ -35,36 +35,37 @@ impl<'kernel> Session<'kernel> {
 
     /// Remembers a link that this call has created.
     pub(crate) fn add_created(&mut self, netns: Netns, link: Link) {
-        self.state.links.push(KnownLink { netns, link, created: true });
+        self.state.links.push(CachedLink { netns, link, created: true });
     }
 
     /// Remembers a link that existed already.
     pub(crate) fn add_known(&mut self, netns: Netns, link: Link) {
-        self.state.links.push(KnownLink { netns, link, created: false });
+        self.state.links.push(CachedLink { netns, link, created: false });
     }
 
     /// Whether this call has created a link of this name.
     pub(crate) fn has_created(&self, name: &str) -> bool {
-        self.state.links.iter().any(|known| known.created && known.link.name == name)
+        self.state.links.iter().any(|cached| cached.created && cached.link.name == name)
     }
 
     /// Sets the MTU of links that this call has created, if it is not known yet.
     pub(crate) fn set_unknown_mtu(&mut self, mtu: u32) {
-        for known in self.state.links.iter_mut().filter(|known| known.link.mtu == 0) {
-            known.link.mtu = mtu;
+        for cached in self.state.links.iter_mut().filter(|cached| cached.link.mtu == 0) {
+            cached.link.mtu = mtu;
         }
     }
 
     /// A link by its name. The kernel is asked the first time only.
     pub(crate) fn link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
-        if let Some(known) = self.state.links.iter().find(|known| known.netns == netns && known.link.name == name) {
-            return Ok(Some(known.link.clone()));
+        if let Some(cached) = self.state.links.iter().find(|cached| cached.netns == netns && cached.link.name == name) {
+            return Ok(Some(cached.link.clone()));
         }
-        let found = self.kernel.link(netns, &LinkName::Name(name.to_owned()))?;
-        if let Some(link) = &found {
+
+        let link = self.kernel.link(netns, &LinkName::Name(name.to_owned()))?;
+        if let Some(link) = &link {
             self.add_known(netns, link.clone());
         }
-        Ok(found)
+        Ok(link)
     }
 
     /// A link for the result of ADD. A bridge that we have not created is looked up again, because it may have taken
@@ -76,7 +77,7 @@ impl<'kernel> Session<'kernel> {
             {
                 self.kernel.link(netns, &LinkName::Index(index))
             }
-            known => Ok(known),
+            link => Ok(link),
         }
     }
 
@@ -96,8 +97,11 @@ impl<'kernel> Session<'kernel> {
     pub(crate) fn set_mac(&mut self, name: &str, mac: Mac) -> Result<(), Error> {
         let index = self.index(Netns::Sandbox, name)?;
         self.queue(Netns::Sandbox, Change::Mac(LinkName::Index(index), mac));
-        let is_changed = |known: &&mut KnownLink| (known.netns, known.link.index) == (Netns::Sandbox, index);
-        self.state.links.iter_mut().filter(is_changed).for_each(|known| known.link.mac = Some(mac));
+        for CachedLink { netns, link, .. } in &mut self.state.links {
+            if (*netns, link.index) == (Netns::Sandbox, index) {
+                link.mac = Some(mac);
+            }
+        }
         Ok(())
     }
 
@@ -121,10 +125,11 @@ impl<'kernel> Session<'kernel> {
         let pending = std::mem::take(&mut self.state.pending);
         for netns in [Netns::Host, Netns::Sandbox] {
             let changes: Vec<Change> =
-                pending.iter().filter(|(at, _)| *at == netns).map(|(_, change)| change.clone()).collect();
+                pending.iter().filter(|(target, _)| *target == netns).map(|(_, change)| change.clone()).collect();
             if changes.is_empty() {
                 continue;
             }
+
             for (answer, change) in self.kernel.apply(netns, &changes).into_iter().zip(&changes) {
                 match answer {
                     // An identical route or rule is no conflict.
@@ -147,8 +152,8 @@ impl<'kernel> Session<'kernel> {
         let (Change::AddAddress(LinkName::Index(index), _) | Change::Up(LinkName::Index(index), _)) = change else {
             return None;
         };
-        let found = self.state.links.iter().find(|known| known.netns == netns && known.link.index == *index);
-        found.map(|known| &known.link)
+        let cached = self.state.links.iter().find(|cached| cached.netns == netns && cached.link.index == *index)?;
+        Some(&cached.link)
     }
 
     /// Sends one change at once.
@@ -185,11 +190,11 @@ impl<'kernel> Session<'kernel> {
     /// Whether ADD can do without a sysctl. Those of the host may protect it from the containers, except without IPv6, and
     /// except `accept_dad`, which only makes the first connection faster.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
-        let Some((folder, name)) = sysctl.key.rsplit_once('/').filter(|_| sysctl.optional) else { return Ok(false) };
+        let Some((directory, name)) = sysctl.key.rsplit_once('/').filter(|_| sysctl.optional) else { return Ok(false) };
         if sysctl.netns == Netns::Sandbox || name == "accept_dad" {
             return Ok(true);
         }
-        let is_off = self.kernel.sysctl(sysctl.netns, &format!("{folder}/disable_ipv6"))?;
+        let is_off = self.kernel.sysctl(sysctl.netns, &format!("{directory}/disable_ipv6"))?;
         Ok(is_off.as_deref() == Some("1"))
     }
 }

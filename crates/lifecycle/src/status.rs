@@ -35,6 +35,7 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn status(&self, kernel: &mut dyn Kernel, problems: Problems) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
+
         let (network, endpoint) = (driver.network(), driver.endpoint(&Owner::new("", "", ""), Mac([0; 6])));
         report(problems, check_links(kernel, &network, endpoint.link.as_ref()))?;
         ipam.map_or(Ok(()), Ipam::status)
@@ -58,7 +59,6 @@ fn report(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
 }
 
 fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
-    let unusable = |error: model::KernelError| Error::new(Code::NotAvailable, error.to_string());
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(unusable),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
@@ -74,6 +74,11 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::Addresses { link, addresses } => check_addresses(kernel, &link, addresses),
         Need::Bridge { name, vlan_filtering } => check_bridge(kernel, &name, vlan_filtering),
     }
+}
+
+/// The error for something of the host that ADD cannot use.
+fn unusable(reason: impl ToString) -> Error {
+    Error::new(Code::NotAvailable, reason.to_string())
 }
 
 /// Says with the code of an error that ADD would fail.
@@ -92,23 +97,24 @@ fn check_addresses(kernel: &mut dyn Kernel, name: &str, addresses: Vec<IpNet>) -
         Some(link) => kernel.addresses(Netns::Host, link.index)?,
         None => Vec::new(),
     };
-    let (existing, new): (Vec<IpNet>, Vec<IpNet>) = addresses.into_iter().partition(|one| existing.contains(one));
+
+    let (existing, new): (Vec<IpNet>, Vec<IpNet>) =
+        addresses.into_iter().partition(|address| existing.contains(address));
     new.into_iter().try_for_each(|address| refuse_conflict(kernel, name, address)).map_err(not_available)?;
     existing.into_iter().try_for_each(|address| refuse_conflict(kernel, name, address)).map_err(limited)
 }
 
 /// Checks whether a link of the host, if it exists, is a bridge that the network can use.
 fn check_bridge(kernel: &mut dyn Kernel, name: &str, vlan_filtering: bool) -> Result<(), Error> {
-    let unusable = |what: String| Err(Error::new(Code::NotAvailable, what));
     match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.map(|link| link.kind) {
         None if vlan_filtering => check_vlan_filtering(kernel),
         None => Ok(()),
         Some(LinkKind::Bridge { vlan_filtering: has }) if has || !vlan_filtering => Ok(()),
         Some(LinkKind::Bridge { .. }) => {
             let advice = format!("switch it on with: ip link set {name} type bridge vlan_filtering 1");
-            unusable(format!("bridge {name} has VLAN filtering off")).map_err(|error| error.with_details(advice))
+            Err(unusable(format!("bridge {name} has VLAN filtering off")).with_details(advice))
         }
-        Some(_) => unusable(format!("{name:?} already exists but is not a bridge")),
+        Some(_) => Err(unusable(format!("{name:?} already exists but is not a bridge"))),
     }
 }
 
@@ -120,6 +126,7 @@ fn check_links(kernel: &mut dyn Kernel, network: &Network, endpoint: Option<&Lin
     });
     let features: BTreeSet<_> = shared.chain(endpoint).filter_map(|link| KernelFeature::of_link(&link.kind)).collect();
     check_kernel_features(kernel, features)?;
+
     for resource in &network.resources {
         // STATUS is called without a sandbox, so parents in a sandbox cannot be checked.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
@@ -149,6 +156,7 @@ fn check_parent(
         let parent = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
         return check_mtu(mtu, parent.mtu).and_then(|()| refuse_down(&parent)).map_err(not_available);
     }
+
     let parent = find_parent(kernel, name)?;
     check_mtu(mtu, parent.mtu).map_err(not_available)?;
     if let Some(link) = endpoint {
@@ -191,6 +199,7 @@ fn check_kernel_features(
     if missing.is_empty() {
         return Ok(());
     }
+
     let modules: Vec<&str> = missing.iter().map(|feature| feature.module()).collect();
     let names: Vec<String> = missing.iter().map(KernelFeature::to_string).collect();
     let advice = format!(

@@ -24,7 +24,6 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
 
 /// Sends all of `changes` with one system call.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
-    let fail_all = |error: KernelError| changes.iter().map(|_| Err(error.clone())).collect();
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
     if indexes.iter().all(Result::is_err) {
         return indexes.into_iter().map(|index| index.map(drop)).collect();
@@ -32,9 +31,10 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     if changes.iter().any(deletes_links) {
         sockets.host_links.clear();
     }
+
     let socket = match sockets.socket(netns) {
         Ok(socket) => socket,
-        Err(error) => return fail_all(error),
+        Err(error) => return vec![Err(error); changes.len()],
     };
     let mut batch = socket.batch();
     for (change, index) in changes.iter().zip(&indexes) {
@@ -42,22 +42,30 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
             encode(&mut batch, change, *index);
         }
     }
+
     let trace = Trace::start();
     let answers = match socket.exchange(&batch, |_| {}) {
         Ok(answers) => answers,
-        Err(error) => return fail_all(KernelError::io(format!("send changes {netns}"), &error)),
+        Err(error) => return vec![Err(KernelError::io(format!("send changes {netns}"), &error)); changes.len()],
     };
     trace.print(changes.iter().map(|change| format!("{change} {netns}")));
+
+    // Changes whose link is missing were not sent, and have no answer.
     let mut answers = answers.into_iter();
-    let result = |(change, index): (&Change, Result<u32, KernelError>)| {
+    let results = changes.iter().zip(indexes).map(|(change, index)| {
         index?;
-        let Some(Err(refusal)) = answers.next() else { return Ok(()) };
-        // The kernel returns EINVAL if the other namespace was deleted. Its links were deleted with it.
-        let link_is_deleted = matches!(change, Change::DeleteInOtherNetns(..)) && refusal.errno == Errno::EINVAL as i32;
-        let errno = if link_is_deleted { Errno::ENODEV as i32 } else { refusal.errno };
-        Err(refused(format!("{change} {netns}"), Refusal { errno, ..refusal }))
-    };
-    changes.iter().zip(indexes).map(result).collect()
+        answers.next().unwrap_or(Ok(())).map_err(|refusal| error_of(change, netns, refusal))
+    });
+    results.collect()
+}
+
+/// The error for a change that the kernel has refused.
+fn error_of(change: &Change, netns: Netns, mut refusal: Refusal) -> KernelError {
+    // The kernel returns EINVAL if the other namespace was deleted. Its links were deleted with it.
+    if matches!(change, Change::DeleteInOtherNetns(..)) && refusal.errno == Errno::EINVAL as i32 {
+        refusal.errno = Errno::ENODEV as i32;
+    }
+    refused(format!("{change} {netns}"), refusal)
 }
 
 /// The index of the link that a change is about; 0 for changes that do not name a link.

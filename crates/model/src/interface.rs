@@ -36,6 +36,18 @@ pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
     result.ips.iter().filter(is_own).cloned().collect()
 }
 
+/// Whether one of the addresses is of this family.
+#[must_use]
+pub fn has_family(ips: &[Ip], family: Family) -> bool {
+    ips.iter().any(|ip| Family::of(ip.address.addr()) == family)
+}
+
+/// Whether a route of a lease is a default route of this family.
+#[must_use]
+pub fn is_default_route(route: &cni::Route, family: Family) -> bool {
+    route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family
+}
+
 /// The IPv4 address of an endpoint, or its first address if it has none.
 #[must_use]
 pub fn main_address(ips: &[Ip]) -> Option<IpAddr> {
@@ -70,18 +82,20 @@ pub fn announced_link_resources(link: &str, lease: &AddResult) -> Vec<Resource> 
 /// Describes addresses, state and routes of a link in a sandbox.
 fn resources(link: &str, lease: &AddResult, nodad: bool, announced: bool) -> Vec<Resource> {
     let netns = Netns::Sandbox;
-    let has = |family: Family| lease.ips.iter().any(|ip| Family::of(ip.address.addr()) == family);
     let mut resources = Vec::new();
+
     // Sysctls are files and come first, so that all netlink messages after them are sent together.
-    if has(Family::V6) {
+    if has_family(&lease.ips, Family::V6) {
         resources.push(Resource::Ipv6 { link: link.to_owned() });
         resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/keep_addr_on_down"), "1"));
-        let notify = || sandbox_sysctl(&format!("net/ipv6/conf/{link}/ndisc_notify"), "1");
-        resources.extend(announced.then(notify));
+        if announced {
+            resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/ndisc_notify"), "1"));
+        }
     }
-    if announced && has(Family::V4) {
+    if announced && has_family(&lease.ips, Family::V4) {
         resources.push(Resource::ArpNotify { link: link.to_owned() });
     }
+
     resources.extend(lease.ips.iter().map(|ip| {
         let address = Address::new(ip.address, nodad);
         Resource::Address { netns, link: link.to_owned(), address }
@@ -109,9 +123,8 @@ fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= SCOPE_LINK) {
         return None;
     }
-    let family = |address: IpAddr| address.is_ipv6();
-    let gateways = ips.iter().filter_map(|ip| ip.gateway);
-    route.gw.or_else(|| gateways.into_iter().find(|&gateway| family(gateway) == family(route.dst.addr())))
+    let mut gateways = ips.iter().filter_map(|ip| ip.gateway);
+    route.gw.or_else(|| gateways.find(|gateway| gateway.is_ipv6() == route.dst.addr().is_ipv6()))
 }
 
 /// Whether a route of a lease leads out of the network: it has a gateway, or is a default route. Internal networks drop

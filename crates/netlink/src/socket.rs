@@ -41,6 +41,7 @@ impl Netlink {
     pub fn open(protocol: isize) -> io::Result<Self> {
         // No bind(2): the kernel binds the socket when it sends the first message.
         let socket = Socket::new(protocol)?;
+
         // Ignore errors: kernels before 4.12 have no error texts, and kernels before 4.20 do not filter dumps.
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
@@ -98,15 +99,15 @@ impl Netlink {
     /// # Errors
     /// `ENOBUFS` if the kernel has dropped messages because the buffer was full. Then all others are dropped, too.
     pub fn receive_now(&mut self, mut each: impl FnMut(Message<'_>) -> bool) -> io::Result<bool> {
-        const HOW: libc::c_int = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
+        const RECEIVE_FLAGS: libc::c_int = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
         let length = loop {
             self.buffer.clear();
-            match self.socket.recv(&mut self.buffer, HOW) {
+            match self.socket.recv(&mut self.buffer, RECEIVE_FLAGS) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
                     // Until the buffer is empty, the kernel drops all further messages without an error.
-                    while self.socket.recv(&mut self.buffer, HOW).is_ok() {
+                    while self.socket.recv(&mut self.buffer, RECEIVE_FLAGS).is_ok() {
                         self.buffer.clear();
                     }
                     return Err(error);
@@ -114,6 +115,7 @@ impl Netlink {
                 other => break other?,
             }
         };
+
         // With `MSG_TRUNC` recv(2) returns the length of the datagram, even if the buffer was too small for it.
         let Some(datagram) = self.buffer.get(..length) else {
             return Err(io::Error::from_raw_os_error(libc::EMSGSIZE));
@@ -135,14 +137,15 @@ impl Netlink {
         let mut answers: Vec<Option<Result<(), Refusal>>> = vec![None; batch.count()];
         let mut missing = answers.len();
         self.send(batch)?;
+
         let mut is_answered = true;
         while missing > 0 && is_answered {
             is_answered = self.receive_now(|message| {
-                let at = message.sequence.wrapping_sub(batch.first) as usize;
-                if at < answers.len() {
+                let index = message.sequence.wrapping_sub(batch.first) as usize;
+                if index < answers.len() {
                     match acknowledgement(&message) {
                         Some(answer) => {
-                            if answers[at].replace(answer).is_none() {
+                            if answers[index].replace(answer).is_none() {
                                 missing -= 1;
                             }
                         }
@@ -152,6 +155,7 @@ impl Netlink {
                 true
             })?;
         }
+
         let first = if missing > 0 { answers.first().cloned().flatten() } else { None };
         let answers = answers.into_iter().map(|answer| answer.or_else(|| first.clone()));
         answers.map(|answer| answer.ok_or_else(no_answer)).collect()
@@ -166,6 +170,7 @@ impl Netlink {
         read: impl Fn(&Message<'_>) -> Option<T>,
     ) -> io::Result<Result<Option<T>, Refusal>> {
         self.send(batch)?;
+
         let mut answer = None;
         while answer.is_none() {
             self.receive(|message| {
@@ -195,9 +200,9 @@ impl Netlink {
         mut each: impl FnMut(&mut Vec<T>, Message<'_>),
     ) -> Result<Vec<T>, Refusal> {
         for _ in 0..DUMP_TRIES {
-            let mut found = Vec::new();
-            if self.dump_once(&mut fill, &mut |message| each(&mut found, message))? {
-                return Ok(found);
+            let mut objects = Vec::new();
+            if self.dump_once(&mut fill, &mut |message| each(&mut objects, message))? {
+                return Ok(objects);
             }
         }
         Err(Refusal { errno: libc::EINTR, message: format!("the list changed during each of {DUMP_TRIES} dumps") })
@@ -215,16 +220,16 @@ impl Netlink {
         mut fill: impl FnMut(&mut Batch),
         mut each: impl FnMut(&mut Vec<T>, Message<'_>),
     ) -> Result<Vec<T>, Refusal> {
-        let mut all: Vec<T> = Vec::new();
+        let mut merged: Vec<T> = Vec::new();
         for _ in 0..MERGED_DUMPS {
-            let mut found = Vec::new();
-            if self.dump_once(&mut fill, &mut |message| each(&mut found, message))? {
-                return Ok(found);
+            let mut objects = Vec::new();
+            if self.dump_once(&mut fill, &mut |message| each(&mut objects, message))? {
+                return Ok(objects);
             }
-            found.retain(|object| !all.contains(object));
-            all.append(&mut found);
+            objects.retain(|object| !merged.contains(object));
+            merged.append(&mut objects);
         }
-        Ok(all)
+        Ok(merged)
     }
 
     /// Calls `each` for every object of one dump. Returns `false` if objects have changed meanwhile (`NLM_F_DUMP_INTR`).
@@ -238,6 +243,7 @@ impl Netlink {
         let mut batch = self.batch();
         fill(&mut batch);
         self.send(&batch)?;
+
         let (mut interrupted, mut done) = (false, None);
         while done.is_none() {
             self.receive(|message| {

@@ -79,6 +79,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let mut failures = Failures::default();
         failures.add(opened);
+
         let previous = request.prev_result().unwrap_or_default();
         // If the IPAM plugin is missing, everything else is deleted nevertheless.
         let ipam = self.ipam(&driver, request);
@@ -99,10 +100,12 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
+
         let previous = request.prev_result()?;
         let addresses: Vec<_> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address).collect();
         let ipam_request = request.with_requested_addresses(&addresses)?;
         let ipam = self.ipam(&driver, &ipam_request)?;
+
         let path = request.netns.as_deref().unwrap_or_default();
         verbs(&driver, ipam.as_ref()).with_request(request).repair(
             &mut linux,

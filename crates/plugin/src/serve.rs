@@ -15,6 +15,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     if let Some(argument) = arguments.next() {
         return print_information(plugin, &argument);
     }
+
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {
         let _ = writeln!(io::stderr(), "{}\n", plugin.help());
     }
@@ -33,11 +34,13 @@ pub fn serve_by_name(plugins: &[&dyn Plugin], aliases: &[(&str, &str)]) -> ExitC
     if arguments.next().is_some_and(|argument| argument == "--plugins") {
         return print(&Reply::success(names.join("\n") + "\n"));
     }
+
     let name = Path::new(&started_as).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let kind = aliases.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, kind)| kind);
     if let Some(plugin) = plugins.iter().find(|plugin| plugin.name() == kind) {
         return serve(*plugin);
     }
+
     let text = format!("{name:?} is no plugin of this executable; link it to one of these names: {}", names.join(" "));
     print(&Reply::failure(&Error::internal(text), None))
 }

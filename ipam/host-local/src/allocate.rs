@@ -19,8 +19,14 @@ const ATTEMPTS: usize = 4;
 /// How many addresses of the host a search skips. With a route like `local 10.0.0.0/8 dev lo`, the host has millions.
 const MAX_SKIPPED: usize = 1000;
 
-/// A range set by its number, and the address that is requested from it. Without one, any free address is reserved.
-type Wanted = (usize, Option<(Range, Address)>);
+/// An address that ADD reserves.
+#[derive(PartialEq)]
+struct Allocation {
+    /// The number of its range set.
+    index: usize,
+    /// The requested address, with its range. Without one, any free address is reserved.
+    requested: Option<(Range, Address)>,
+}
 
 /// Reserves the requested addresses, and one from each other range set. If that fails for one, the others are released.
 pub(crate) fn allocate<F: FileSystem>(
@@ -29,12 +35,13 @@ pub(crate) fn allocate<F: FileSystem>(
     requested: &[Address],
     owner: &Owner,
 ) -> Result<Vec<Ip>, cni::Error> {
-    let wanted = wanted_addresses(sets, requested)?;
-    if wanted.iter().any(|(_, requested)| requested.is_none()) {
-        refuse_second_address(store, sets, &wanted, owner)?;
+    let allocations = plan_allocations(sets, requested)?;
+    if allocations.iter().any(|allocation| allocation.requested.is_none()) {
+        refuse_second_address(store, sets, &allocations, owner)?;
     }
-    let mut reserved: Vec<Ip> = Vec::with_capacity(wanted.len());
-    for (index, requested) in wanted {
+
+    let mut reserved: Vec<Ip> = Vec::with_capacity(allocations.len());
+    for Allocation { index, requested } in allocations {
         let set = &sets[index];
         let result = match requested {
             Some((range, address)) => reserve_requested(store, index, set, range, address, owner),
@@ -54,36 +61,37 @@ pub(crate) fn allocate<F: FileSystem>(
 
 /// Finds the range set of each requested address, and adds the sets from which none is requested. The result has the order of the
 /// sets. It is an error if an address is in no set.
-fn wanted_addresses(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Wanted>, Error> {
-    let mut wanted: Vec<Wanted> = Vec::with_capacity(sets.len());
+fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
+    let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {
         let Some((index, range)) = range::find(sets, address) else {
             let subnets: Vec<String> = sets.iter().map(RangeSet::subnets).collect();
             let reason = format!("it is outside of the network's subnet {}", subnets.join(", "));
             return Err(Error::Refused { address: address.to_string(), reason });
         };
-        wanted.push((index, Some((*range, address))));
+        allocations.push(Allocation { index, requested: Some((*range, address)) });
     }
+
     for index in 0..sets.len() {
-        if wanted.iter().all(|(other, _)| *other != index) {
-            wanted.push((index, None));
+        if allocations.iter().all(|allocation| allocation.index != index) {
+            allocations.push(Allocation { index, requested: None });
         }
     }
-    wanted.sort_by_key(|(index, _)| *index);
-    Ok(wanted)
+    allocations.sort_by_key(|allocation| allocation.index);
+    Ok(allocations)
 }
 
 /// Fails if the owner already has an address in a set, unless a particular one is requested from that set.
 fn refuse_second_address<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
-    wanted: &[Wanted],
+    allocations: &[Allocation],
     owner: &Owner,
 ) -> Result<(), Error> {
     let owned = store.owned_by(owner)?;
     let in_sets = owned.exact.iter().chain(&owned.legacy).filter_map(|&address| {
         let (index, _) = range::find(sets, address)?;
-        wanted.contains(&(index, None)).then_some((index, address))
+        allocations.contains(&Allocation { index, requested: None }).then_some((index, address))
     });
     match in_sets.min_by_key(|(index, _)| *index) {
         Some((index, address)) => {
@@ -106,6 +114,7 @@ fn reserve_requested<F: FileSystem>(
     if let Some(purpose) = range.purpose(address) {
         return Err(Error::Special { address: address.to_string(), purpose });
     }
+
     let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
     if let Some(holder) = store.find_holder()(address.into())? {
         return Err(taken(holder.to_owned()));
@@ -113,6 +122,7 @@ fn reserve_requested<F: FileSystem>(
     if !store.reserve(address, owner)? {
         return Err(taken(store.holder(address)));
     }
+
     if range.contains(address) {
         store.set_last_reserved(&store.last_reserved(index), address);
     }
@@ -133,7 +143,7 @@ fn reserve_next<F: FileSystem>(
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }
-            // The index is wrong: another program has changed the folder without the lock.
+            // The index is wrong: another program has changed the directory without the lock.
             Some(_) => store.reread()?,
             None if store.release_old_reservations()? => {}
             None => break,

@@ -99,6 +99,7 @@ impl Bridge {
             return Err(conf.key_error("vlan", format!("invalid VLAN ID {vlan} (must be between 0 and 4094)")));
         }
         let vlan = u16::try_from(vlan).unwrap_or_default();
+
         let trunk = conf.get("vlanTrunk")?;
         let internal = conf.flag("internal")?;
         let gateway_modes = [gateway_mode(&conf, "gatewayModeIPv4")?, gateway_mode(&conf, "gatewayModeIPv6")?];
@@ -107,6 +108,7 @@ impl Bridge {
             Err(error) if is_deleting(request.command) && error.code != Code::InvalidEnvironment => None,
             mac => mac?,
         };
+
         let mut this = Self {
             bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
@@ -140,6 +142,7 @@ impl Bridge {
             gateways: Vec::new(),
             dns: request.dns_override()?,
         };
+
         // DEL and GC must also work if the configuration has become invalid since ADD.
         if !is_deleting(request.command) {
             this.check(&conf)?;
@@ -161,6 +164,7 @@ impl Bridge {
             return Err(Error::config("cannot use IPAM when DisableContainerInterface flag is set")
                 .with_details("leave out ipam or disableContainerInterface"));
         }
+
         let mut modes = ["gatewayModeIPv4", "gatewayModeIPv6"].into_iter().zip(self.gateway_modes);
         if !self.internal
             && let Some((key, _)) = modes.find(|(_, mode)| *mode == Some(GatewayMode::Isolated))
@@ -169,6 +173,7 @@ impl Bridge {
                 .key_error(key, "the gateway mode isolated needs an internal network")
                 .with_details("add \"internal\": true"));
         }
+
         for (key, address) in ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound) {
             let Some(address) = address else { continue };
             if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
@@ -182,6 +187,7 @@ impl Bridge {
                 ));
             }
         }
+
         if let Some(name) = self.trusted.iter().find(|name| cni::validate_ifname(name).is_err()) {
             return Err(conf
                 .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
@@ -254,15 +260,16 @@ fn masquerade(
     internal: bool,
     modes: [Option<GatewayMode>; 2],
 ) -> Result<[Option<Backend>; 2], Error> {
-    let asked = conf.optional_flag("ipMasq")?;
-    let wanted = modes.map(|mode| match mode {
+    let ip_masq = conf.optional_flag("ipMasq")?;
+    let masquerades = modes.map(|mode| match mode {
         _ if internal => false,
-        None => asked == Some(true),
-        Some(GatewayMode::Nat | GatewayMode::NatUnprotected) => asked != Some(false),
+        None => ip_masq == Some(true),
+        Some(GatewayMode::Nat | GatewayMode::NatUnprotected) => ip_masq != Some(false),
         Some(GatewayMode::Routed | GatewayMode::Isolated) => false,
     });
-    let backend = masquerade_backend(conf, context, wanted.contains(&true))?;
-    Ok(wanted.map(|wanted| backend.filter(|_| wanted)))
+
+    let backend = masquerade_backend(conf, context, masquerades.contains(&true))?;
+    Ok(masquerades.map(|masquerades| backend.filter(|_| masquerades)))
 }
 
 /// The gateways of the subnets in the keys of host-local. Invalid values are ignored, because they may be those of
@@ -271,25 +278,30 @@ fn gateways(ipam: Option<Node<'_>>) -> Vec<IpNet> {
     let Some(ipam) = ipam else { return Vec::new() };
     let sets = ipam.list("ranges").unwrap_or_default();
     let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
-    let gateway = |range: Node<'_>| {
-        let subnet = range.cidr("subnet").ok()??;
-        let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet))?;
-        IpNet::new(gateway, subnet.prefix_len()).ok()
-    };
-    ranges.chain([ipam]).filter_map(gateway).collect()
+    ranges.chain([ipam]).filter_map(gateway_of_range).collect()
+}
+
+fn gateway_of_range(range: Node<'_>) -> Option<IpNet> {
+    let subnet = range.cidr("subnet").ok()??;
+    let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet))?;
+    IpNet::new(gateway, subnet.prefix_len()).ok()
+}
+
+/// A VLAN id in an entry of `vlanTrunk`.
+fn trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
+    match entry.integer(key)? {
+        Some(id) if !VLAN_IDS.contains(&id) => {
+            Err(entry.invalid_value(key, format!("incorrect trunk {key} parameter")))
+        }
+        id => Ok(id.and_then(|id| u16::try_from(id).ok())),
+    }
 }
 
 /// The VLANs of a port: those of `vlanTrunk`, and the one for untagged frames (`vlan`, or 1 if there is only a trunk).
 fn vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
     let mut vlans = Vec::new();
     for entry in conf.list("vlanTrunk")? {
-        let id = |key: &str| match entry.integer(key)? {
-            Some(id) if !VLAN_IDS.contains(&id) => {
-                Err(entry.invalid_value(key, format!("incorrect trunk {key} parameter")))
-            }
-            id => Ok(id.and_then(|id| u16::try_from(id).ok())),
-        };
-        match (id("minID")?, id("maxID")?) {
+        match (trunk_id(&entry, "minID")?, trunk_id(&entry, "maxID")?) {
             (Some(first), Some(last)) if first > last => {
                 return Err(entry.invalid_value("minID", "minID is greater than maxID in trunk parameter"));
             }
@@ -301,8 +313,9 @@ fn vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
                 return Err(entry.invalid(what));
             }
         }
-        vlans.extend(id("id")?.map(|id| VlanRange { first: id, last: id, native: false }));
+        vlans.extend(trunk_id(&entry, "id")?.map(|id| VlanRange { first: id, last: id, native: false }));
     }
+
     if vlan != 0 || !vlans.is_empty() {
         let untagged = vlan.max(1);
         vlans.push(VlanRange { first: untagged, last: untagged, native: true });

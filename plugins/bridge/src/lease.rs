@@ -3,7 +3,7 @@
 use cni::{AddResult, Error, Ip, Route};
 use ipnet::IpNet;
 use model::Family;
-use model::interface::{assign_interface, first_address, leaves_network};
+use model::interface::{assign_interface, first_address, is_default_route, leaves_network};
 
 use crate::Bridge;
 
@@ -21,6 +21,7 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
             ip.gateway = first_address(ip.address);
         }
     }
+
     if network.internal {
         // The host would drop packets that leave an internal network.
         lease.routes.retain(|route| !leaves_network(route, &lease.ips));
@@ -34,11 +35,10 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
 /// the gateway as next hop if it names none.
 fn add_default_routes(lease: &mut AddResult) {
     for family in Family::BOTH {
-        let of_family = |ip: &&Ip| Family::of(ip.address.addr()) == family;
-        let found = lease.ips.iter().filter(of_family).find_map(|ip| Some((ip.address.addr(), ip.gateway?)));
-        let Some((address, gateway)) = found else { continue };
-        let is_default = |route: &Route| route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family;
-        match lease.routes.iter_mut().find(|route| is_default(route)) {
+        let mut ips = lease.ips.iter().filter(|ip| Family::of(ip.address.addr()) == family);
+        let Some((address, gateway)) = ips.find_map(|ip| Some((ip.address.addr(), ip.gateway?))) else { continue };
+
+        match lease.routes.iter_mut().find(|route| is_default_route(route, family)) {
             Some(route) => {
                 route.gw.get_or_insert(gateway);
             }

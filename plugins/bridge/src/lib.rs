@@ -79,11 +79,12 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             initial_sysctls: sysctls::of_gateway(&self.bridge, self.dad && self.other_hosts == OtherHosts::None),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
-        let unmanaged = |name: &String, kind| SharedResource::Unmanaged { name: name.clone(), kind };
+
         let resources = if self.unmanaged {
-            vec![unmanaged(&self.bridge, "bridge")]
+            vec![SharedResource::Unmanaged { name: self.bridge.clone(), kind: "bridge" }]
         } else {
-            self.vrf.iter().map(|vrf| unmanaged(vrf, "vrf")).chain([SharedResource::Link(bridge)]).collect()
+            let vrf = self.vrf.clone().map(|name| SharedResource::Unmanaged { name, kind: "vrf" });
+            vrf.into_iter().chain([SharedResource::Link(bridge)]).collect()
         };
         let endpoint_links = EndpointLinks::OnHost { bridge: Some(self.bridge.clone()) };
         Network { resources, endpoint_links, ..Network::default() }
@@ -100,6 +101,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             up: true,
             ..LinkSpec::veth(&port, peer)
         };
+
         let mut resources = vec![Resource::Firewall(Intent::DropRouterAdvertisements)];
         let flags = PortFlags { hairpin: self.hairpin, isolated: self.isolates_ports(), ..PortFlags::default() };
         if flags != PortFlags::default() {
@@ -120,20 +122,23 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
-        let host = |name: &str| Interface { name: name.to_owned(), ..Interface::default() };
         let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result =
-            AddResult { interfaces: vec![host(&self.bridge), host(&owner.host_link()), in_sandbox], ..lease };
+        let mut result = AddResult {
+            interfaces: vec![on_host(self.bridge.clone()), on_host(owner.host_link()), in_sandbox],
+            ..lease
+        };
         let mut join = Join { port: (!self.stay_down).then(|| owner.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
         }
+
         if self.ipam.is_some() {
             lease::complete(self, &mut result)?;
             join.network = self.gateway_resources(&result);
             if self.vlan != 0 && self.is_gateway {
-                result.interfaces.push(host(&self.gateway_device()));
+                result.interfaces.push(on_host(self.gateway_device()));
             }
+
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
@@ -146,6 +151,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
         } else if !self.stay_down {
             join.endpoint = vec![Resource::Up { netns: Netns::Sandbox, link: owner.ifname.clone() }];
         }
+
         if self.internal {
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> = result.ips.iter().filter(|_| routed).map(|ip| ip.address).collect();
@@ -157,14 +163,21 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
 
     fn needs(&self) -> Vec<Need> {
         let bridge = Need::Bridge { name: self.bridge.clone(), vlan_filtering: self.vlan_filtering };
+
         let inbound = Family::BOTH.iter().any(|family| self.inbound(*family).is_some());
         let nftables = self.spoof_check || self.internal || !self.icc || inbound;
         let masquerade = self.masquerade.into_iter().flatten().next();
         let backends = masquerade.into_iter().chain(nftables.then_some(model::Backend::Nftables));
+
         let gateways = (!self.gateways.is_empty())
             .then(|| Need::Addresses { link: self.gateway_device(), addresses: self.gateways.clone() });
         std::iter::once(bridge).chain(gateways).chain(backends.map(Need::Firewall)).collect()
     }
+}
+
+/// An interface of the host, for the result.
+fn on_host(name: String) -> Interface {
+    Interface { name, ..Interface::default() }
 }
 
 /// For other drivers that extend a bridge network, like `vxlan-overlay`.
@@ -241,6 +254,7 @@ impl Bridge {
         if !self.is_gateway {
             return Vec::new();
         }
+
         let device = self.gateway_device();
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
         for gateway in lease.ips.iter().filter_map(lease::gateway_address) {
@@ -267,6 +281,7 @@ impl Bridge {
             initial_sysctls: sysctls::of_gateway(device, self.dad),
             ..LinkSpec::veth(&port, peer)
         };
+
         let vlans = vec![VlanRange { first: self.vlan, last: self.vlan, native: true }];
         vec![
             SharedResource::Link(pair),
@@ -282,6 +297,7 @@ impl Bridge {
         let link = &owner.ifname;
         let mut resources = sysctls::of_sandbox(link, self.dad);
         resources.extend(model::interface::link_resources(link, lease, !self.dad));
+
         for ip in &lease.ips {
             let (family, device, address) = (Family::of(ip.address.addr()), self.gateway_device(), ip.address);
             if let Some(backend) = self.masquerade[family as usize] {

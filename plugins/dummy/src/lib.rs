@@ -25,13 +25,13 @@ Keys: ipam (required), dns";
     const KEYS: &'static [&'static str] = &[];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let this = Self { ipam: request.ipam_type()?.map(str::to_owned), dns: request.dns()? };
-        if !is_deleting(request.command) && this.ipam.is_none() {
+        let (ipam, dns) = (request.ipam_type()?.map(str::to_owned), request.dns()?);
+        if !is_deleting(request.command) && ipam.is_none() {
             return Err(Error::config("dummy interface requires an IPAM configuration").with_details(
                 "add an IPAM plugin, for example: \"ipam\": {\"type\": \"host-local\", \"subnet\": \"10.1.0.0/24\"}",
             ));
         }
-        Ok(this)
+        Ok(Self { ipam, dns })
     }
 
     fn ipam(&self) -> Option<&str> {
@@ -56,6 +56,7 @@ Keys: ipam (required), dns";
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
+
         // The network has no other endpoint, so no address can be a duplicate.
         Ok(Join { endpoint: link_resources(&owner.ifname, &result, true), result, ..Join::default() })
     }

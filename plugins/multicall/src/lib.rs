@@ -23,6 +23,7 @@ pub fn run() -> ExitCode {
     if arguments.next().is_some_and(|argument| argument == "daemon") && Path::new(&program).ends_with("dhcp") {
         return dhcp::run_daemon(arguments);
     }
+
     let plugins: &[&dyn Plugin] = &[
         &NetworkPlugin::<bridge::Bridge>::new(BUILT_IN_IPAM),
         &NetworkPlugin::<macvlan::Macvlan>::new(BUILT_IN_IPAM),

@@ -10,7 +10,7 @@ mod mappings;
 use cni::{AddResult, Error, Ip, Request};
 pub use conf::Portmap;
 use ipnet::IpNet;
-use model::interface::addresses_of;
+use model::interface::{addresses_of, is_default_route};
 use model::{
     Adjustment, Backend, Chained, Cleanup, Context, Family, Hairpin, Host, IngressTarget, Intent, KeptRoutes, Need,
     Netns, Owner, PluginRules, Publication, Resource, SharedResource, Source, SourceRouting, Sysctl, host_device,
@@ -52,35 +52,38 @@ If a port is already published for another container, ADD fails and names that c
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
-        let mut adjustment = Adjustment::default();
-        if !self.mappings.is_empty() {
-            let targets = targets(owner, &previous)?;
-            let ports = mappings::select(&self.mappings, &targets)?;
-            let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
-            let has_port = |target: &IpNet| ports.iter().any(|port| port.is_of(Family::of(target.addr())));
-            for target in targets.into_iter().filter(has_port) {
-                let family = Family::of(target.addr());
-                let is_default =
-                    |route: &cni::Route| route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family;
-                let publication = Publication {
-                    target,
-                    device: device.clone(),
-                    has_default_route: previous.routes.iter().any(is_default),
-                    ports: ports.clone(),
-                    masquerade: self.masquerade,
-                    backend: self.backend.unwrap_or(Backend::Nftables),
-                    conditions: self.conditions[family as usize].clone(),
-                    mark: self.mark.clone(),
-                    ingress: self.ingress,
-                };
-                adjustment.network.extend(route_localnet(&publication));
-                adjustment.endpoint.push(Resource::Firewall(Intent::Publish(publication)));
+        if self.mappings.is_empty() {
+            return Ok(Adjustment { result: previous, ..Adjustment::default() });
+        }
+        let targets = targets(owner, &previous)?;
+        let ports = mappings::select(&self.mappings, &targets)?;
+        let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
+
+        let (mut network, mut endpoint) = (Vec::new(), Vec::new());
+        for target in targets {
+            let family = Family::of(target.addr());
+            if !ports.iter().any(|port| port.is_of(family)) {
+                continue;
             }
+            let publication = Publication {
+                target,
+                device: device.clone(),
+                has_default_route: previous.routes.iter().any(|route| is_default_route(route, family)),
+                ports: ports.clone(),
+                masquerade: self.masquerade,
+                backend: self.backend.unwrap_or(Backend::Nftables),
+                conditions: self.conditions[family as usize].clone(),
+                mark: self.mark.clone(),
+                ingress: self.ingress,
+            };
+            network.extend(route_localnet(&publication));
+            endpoint.push(Resource::Firewall(Intent::Publish(publication)));
         }
-        if self.ingress && !self.mappings.is_empty() {
-            adjustment.endpoint.extend(ingress_resources(owner, &previous));
+
+        if self.ingress {
+            endpoint.extend(ingress_resources(owner, &previous));
         }
-        Ok(Adjustment { result: previous, ..adjustment })
+        Ok(Adjustment { network, endpoint, result: previous })
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
@@ -99,6 +102,7 @@ fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
     // The default route may lead to another network of the container.
     let routing = SourceRouting { link: owner.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
+
     let first = |family: Family| ips.iter().map(|ip| ip.address.addr()).find(|address| Family::of(*address) == family);
     let addresses = Family::BOTH.into_iter().filter_map(first).collect();
     let target = IngressTarget { link: owner.ifname.clone(), addresses };
@@ -110,13 +114,14 @@ fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
 /// As with the reference plugin, addresses of other interfaces are ignored, and those without an interface are used.
 fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
     let mut targets: Vec<IpNet> = Vec::with_capacity(2);
-    for (at, ip) in previous.ips.iter().enumerate() {
+    for (position, ip) in previous.ips.iter().enumerate() {
         let family = Family::of(ip.address.addr());
         let family_is_new = !targets.iter().any(|target| Family::of(target.addr()) == family);
-        if belongs_to(owner, previous, at, ip)? && family_is_new {
+        if belongs_to(owner, previous, position, ip)? && family_is_new {
             targets.push(ip.address);
         }
     }
+
     if targets.is_empty() {
         return Err(Error::config(format!(
             "prevResult.ips: {} has no IP address, so its ports cannot be published",
@@ -128,12 +133,12 @@ fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
     Ok(targets)
 }
 
-fn belongs_to(owner: &Owner, previous: &AddResult, at: usize, ip: &Ip) -> Result<bool, Error> {
+fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> Result<bool, Error> {
     let Some(index) = ip.interface else { return Ok(true) };
     match previous.interface_of(ip) {
         Some(interface) => Ok(interface.name == owner.ifname && !interface.sandbox.is_empty()),
         None => Err(Error::config(format!(
-            "prevResult.ips[{at}].interface: there is no interface {index}, prevResult.interfaces lists {}",
+            "prevResult.ips[{position}].interface: there is no interface {index}, prevResult.interfaces lists {}",
             previous.interfaces.len()
         ))),
     }

@@ -21,26 +21,31 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // 0.0.0.0 is Docker's default value, with which it publishes ports at all addresses, also those of IPv6.
     let default = host_address(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
+
     let mut mappings: Vec<Mapping> = Vec::new();
-    let mut known: HashMap<_, Vec<PublishedPort>> = HashMap::new();
+    let mut by_host_port: HashMap<_, Vec<PublishedPort>> = HashMap::new();
     for (index, node) in runtime.list("portMappings")?.into_iter().enumerate() {
         let port = parse_mapping(&node, default.filter(|_| has_no_address(request, &node)))?;
         // A key of the map can still stand for two different ports: 0.0.0.0 and :: both have no address here.
-        let same = known.entry((port.protocol, port.port, port.address())).or_default();
+        let same_host_port = by_host_port.entry((port.protocol, port.port, port.address())).or_default();
+
         let overlaps =
             |other: &PublishedPort| Family::BOTH.into_iter().any(|family| port.is_of(family) && other.is_of(family));
-        if let Some(other) = same.iter().find(|other| other.target_port != port.target_port && overlaps(other)) {
+        if let Some(other) =
+            same_host_port.iter().find(|other| other.target_port != port.target_port && overlaps(other))
+        {
             let what = format!(
                 "host port {port} is mapped to two ports of the container, {} and {}",
                 other.target_port, port.target_port
             );
             return Err(node.key_error("hostPort", what));
         }
-        if !same.contains(&port) {
-            same.push(port.clone());
+        if !same_host_port.contains(&port) {
+            same_host_port.push(port.clone());
             mappings.push(Mapping { index, port });
         }
     }
+
     // iptables uses the first rule that matches, so ports with a host address must come before those without.
     mappings.sort_by_key(|mapping| mapping.port.address().is_none());
     Ok(mappings)
@@ -57,7 +62,8 @@ fn has_no_address(request: &Request, node: &Node<'_>) -> bool {
 /// Parses an entry. `default` is the address of the host if the entry names none.
 fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPort, Error> {
     let protocol = node.text("protocol")?.unwrap_or("tcp").to_ascii_lowercase();
-    let protocol = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|known| known.as_str() == protocol);
+    let protocol =
+        [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|candidate| candidate.as_str() == protocol);
     let host = default.or(host_address(node, "hostIP")?);
     Ok(PublishedPort {
         protocol: protocol.ok_or_else(|| node.invalid_value("protocol", "expected tcp, udp or sctp"))?,
@@ -97,9 +103,11 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 /// If a `hostIP` is an address of a family that the container does not have.
 pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet]) -> Result<Vec<PublishedPort>, Error> {
     let has_target = |port: &PublishedPort| targets.iter().any(|target| port.is_of(Family::of(target.addr())));
-    let (fitting, others): (Vec<&Mapping>, Vec<&Mapping>) = mappings.iter().partition(|one| has_target(&one.port));
-    let mut ports: Vec<PublishedPort> = fitting.into_iter().map(|one| one.port.clone()).collect();
-    for Mapping { index, port } in others {
+    let (fitting, of_other_family): (Vec<&Mapping>, Vec<&Mapping>) =
+        mappings.iter().partition(|mapping| has_target(&mapping.port));
+    let mut ports: Vec<PublishedPort> = fitting.into_iter().map(|mapping| mapping.port.clone()).collect();
+
+    for Mapping { index, port } in of_other_family {
         if let Some(host) = port.address() {
             let (wrong, right) = if host.is_ipv6() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
             return Err(Error::config(format!(
@@ -108,9 +116,9 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet]) -> Result<Vec<Publ
             ))
             .with_details(format!("use an {right} address of the host, or give the network an {wrong} subnet")));
         }
+
         // With `192.0.2.1:80` and `[::]:80`, the first one says where IPv4 has the port, and the container has no IPv6.
-        let is_taken = |other: &PublishedPort| (other.protocol, other.port) == (port.protocol, port.port);
-        if !ports.iter().any(is_taken) {
+        if ports.iter().all(|other| (other.protocol, other.port) != (port.protocol, port.port)) {
             ports.push(PublishedPort { host: None, ..port.clone() });
         }
     }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use cni::{AddResult, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_invalid_if, is_deleting, masquerade_backend, mtu};
-use model::interface::{assign_interface, first_address, link_resources};
+use model::interface::{assign_interface, first_address, has_family, link_resources};
 use model::{
     Address, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkSpec, Mac, Need, Netns,
     Network, Owner, Peer, Resource, Route, SharedResource, Sysctl, network_group,
@@ -87,12 +87,11 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
             ip.gateway = ip.gateway.or_else(|| first_address(ip.address));
         }
 
-        let has = |family: &Family| result.ips.iter().any(|ip| Family::of(ip.address.addr()) == *family);
-        let network =
-            Family::BOTH.into_iter().filter(has).map(|family| SharedResource::IpForwarding { family }).collect();
+        let families = Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family));
+        let network = families.map(|family| SharedResource::IpForwarding { family }).collect();
 
         let mut endpoint = Vec::new();
-        if has(&Family::V6) {
+        if has_family(&result.ips, Family::V6) {
             // The host needs its link-local address to ask for the container's MAC address. So the first connections would
             // wait until duplicate address detection has finished.
             let key = format!("net/ipv6/conf/{port}/accept_dad");
@@ -101,13 +100,10 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
         endpoint.extend(in_sandbox(&owner.ifname, &result));
         endpoint.extend(result.ips.iter().flat_map(|ip| on_host(&port, ip)));
         if let Some(backend) = self.masquerade {
-            let masquerade = |ip: &Ip| Intent::Masquerade {
-                device: HOST_LINKS.into(),
-                address: ip.address,
-                outbound: None,
-                backend,
-            };
-            endpoint.extend(result.ips.iter().map(masquerade).map(Resource::Firewall));
+            endpoint.extend(result.ips.iter().map(|ip| {
+                let (device, address) = (HOST_LINKS.into(), ip.address);
+                Resource::Firewall(Intent::Masquerade { device, address, outbound: None, backend })
+            }));
         }
         Ok(Join { network, endpoint, port: Some(port), result, ..Join::default() })
     }

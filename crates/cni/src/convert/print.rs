@@ -31,11 +31,11 @@ impl AddResult {
             Version::V0_1_0 | Version::V0_2_0 => self.add_ip4_and_ip6(&mut object)?,
             Version::V0_3_0 | Version::V0_3_1 | Version::V0_4_0 => {
                 self.add_lists(&mut object, version);
-                object.push("dns", dns(&self.dns, version));
+                object.push("dns", dns_json(&self.dns, version));
             }
             Version::V1_0_0 | Version::V1_1_0 => {
                 if !self.dns.is_empty() {
-                    object.push("dns", dns(&self.dns, version));
+                    object.push("dns", dns_json(&self.dns, version));
                 }
                 self.add_lists(&mut object, version);
             }
@@ -46,32 +46,32 @@ impl AddResult {
     /// Adds the members of CNI 0.1.0 and 0.2.0: `ip4` and `ip6`, each with the first address and all routes of the family.
     /// If a family has no address, its routes cannot be printed.
     fn add_ip4_and_ip6(&self, object: &mut Members) -> Result<(), Error> {
-        let of_family = |v4: bool| move |net: &IpNet| matches!(net, IpNet::V4(_)) == v4;
-        for (key, is_member) in [("ip4", of_family(true)), ("ip6", of_family(false))] {
-            let Some(ip) = self.ips.iter().find(|ip| is_member(&ip.address)) else { continue };
+        for (key, is_ipv4) in [("ip4", true), ("ip6", false)] {
+            let Some(ip) = self.ips.iter().find(|ip| ip.address.addr().is_ipv4() == is_ipv4) else { continue };
             let mut family = Members::new();
             family.text("ip", &ip.address.to_string());
             family.address("gateway", ip.gateway);
-            let routes = self.routes.iter().filter(|route| is_member(&route.dst));
-            family.list("routes", routes.map(|one| route(one, Version::V0_2_0)).collect());
+            let routes = self.routes.iter().filter(|route| route.dst.addr().is_ipv4() == is_ipv4);
+            family.list("routes", routes.map(|route| route_json(route, Version::V0_2_0)).collect());
             object.push(key, family.finish());
         }
+
         if object.0.len() == 1 {
             return Err(Error::internal("cannot convert: no valid IP addresses"));
         }
-        object.push("dns", dns(&self.dns, Version::V0_2_0));
+        object.push("dns", dns_json(&self.dns, Version::V0_2_0));
         Ok(())
     }
 
     /// Adds the members of CNI 0.3.0 and newer: `interfaces`, `ips` and `routes`.
     fn add_lists(&self, object: &mut Members, version: Version) {
-        object.list("interfaces", self.interfaces.iter().map(|one| interface(one, version)).collect());
-        object.list("ips", self.ips.iter().map(|one| ip(one, version)).collect());
-        object.list("routes", self.routes.iter().map(|one| route(one, version)).collect());
+        object.list("interfaces", self.interfaces.iter().map(|interface| interface_json(interface, version)).collect());
+        object.list("ips", self.ips.iter().map(|ip| ip_json(ip, version)).collect());
+        object.list("routes", self.routes.iter().map(|route| route_json(route, version)).collect());
     }
 }
 
-fn interface(interface: &Interface, version: Version) -> Json {
+fn interface_json(interface: &Interface, version: Version) -> Json {
     let mut object = Members::new();
     let newest = version >= Version::V1_1_0;
     if version < Version::V1_0_0 {
@@ -82,6 +82,7 @@ fn interface(interface: &Interface, version: Version) -> Json {
         object.nonzero("mtu", if newest { interface.mtu } else { 0 });
         object.text("name", &interface.name);
     }
+
     if newest {
         object.nonempty("pciID", &interface.pci_id);
     }
@@ -92,7 +93,7 @@ fn interface(interface: &Interface, version: Version) -> Json {
     object.finish()
 }
 
-fn ip(ip: &Ip, version: Version) -> Json {
+fn ip_json(ip: &Ip, version: Version) -> Json {
     let mut object = Members::new();
     let index = ip.interface.and_then(|index| u64::try_from(index).ok());
     if version < Version::V1_0_0 {
@@ -109,10 +110,11 @@ fn ip(ip: &Ip, version: Version) -> Json {
 
 /// The specification names `priority`, `table` and the others since 1.1.0. They are printed since 0.3.0, as by the reference plugins:
 /// CHECK and REPAIR get the result back, and would otherwise look for the route in another table.
-fn route(route: &Route, version: Version) -> Json {
+fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;
     let (table, scope) = (table.map(u64::from), scope.map(u64::from));
+
     if version < Version::V0_3_0 {
         object.text("dst", &dst.to_string());
         object.address("gw", gw);
@@ -136,19 +138,18 @@ fn route(route: &Route, version: Version) -> Json {
     object.finish()
 }
 
-fn dns(dns: &Dns, version: Version) -> Json {
+fn dns_json(dns: &Dns, version: Version) -> Json {
     let mut object = Members::new();
-    let list = |texts: &[String]| texts.iter().map(|text| Json::from(text.as_str())).collect();
     if version < Version::V1_0_0 {
-        object.list("nameservers", list(&dns.nameservers));
+        object.strings("nameservers", &dns.nameservers);
         object.nonempty("domain", &dns.domain);
-        object.list("search", list(&dns.search));
-        object.list("options", list(&dns.options));
+        object.strings("search", &dns.search);
+        object.strings("options", &dns.options);
     } else {
         object.nonempty("domain", &dns.domain);
-        object.list("nameservers", list(&dns.nameservers));
-        object.list("options", list(&dns.options));
-        object.list("search", list(&dns.search));
+        object.strings("nameservers", &dns.nameservers);
+        object.strings("options", &dns.options);
+        object.strings("search", &dns.search);
     }
     object.finish()
 }
@@ -195,6 +196,10 @@ impl Members {
         if !elements.is_empty() {
             self.push(key, Json::Array(elements));
         }
+    }
+
+    fn strings(&mut self, key: &str, strings: &[String]) {
+        self.list(key, strings.iter().map(|string| Json::from(string.as_str())).collect());
     }
 
     fn finish(self) -> Json {

@@ -14,9 +14,9 @@ use model::{
     LockableKernel, Netns, Network, OtherNetns, Owner, OwnerTag, SearchResult,
 };
 
-use crate::check::recorded_mac;
 use crate::errors::{after_cleanup, drift};
 use crate::network::delete_if_unused;
+use crate::recorded::recorded_mac;
 use crate::resources::{self, link_errors};
 use crate::session::{CallState, Session};
 
@@ -41,12 +41,14 @@ pub(crate) fn create(
     if let Some(LinkSpec { kind: LinkKind::Moved { from }, .. }) = link {
         return moved::take(kernel, owner, from).map(|()| None);
     }
+
     // GC must not find a link in a sandbox before its alias says which endpoint it belongs to.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
         return create_link(&mut Session::new(kernel, state), network, owner, link);
     }
+
     let mut lock = HostLock::take(kernel, LockMode::Shared)?;
     let outcome = create_link(&mut Session::new(lock.kernel(), state), network, owner, link);
     drop(lock);
@@ -69,6 +71,7 @@ fn create_link(
     loop {
         resources::ensure_all(session, &owner.network, network.lifetime, &network.resources)?;
         let Some(link) = link else { return Ok(None) };
+
         let mut spec = link.clone();
         // A VLAN interface has the MAC address of its parent.
         if spec.mac.is_none() && !matches!(spec.kind, LinkKind::Vlan { .. }) {
@@ -78,6 +81,7 @@ fn create_link(
         if spec.requested_in() != spec.netns {
             spec.temporary_name = Some(owner.temporary_link());
         }
+
         tries -= 1;
         match session.kernel.create(&spec) {
             Ok(created) => {
@@ -103,6 +107,7 @@ fn remember(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
         let CreatedLink { mac, mtu, .. } = created;
         return session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac, mtu, ..Link::default() });
     };
+
     // The MTU of a veth pair that the kernel chose is known when it is up.
     let mtu = spec.mtu.unwrap_or_default();
     session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac: spec.mac, mtu, ..Link::default() });
@@ -110,10 +115,12 @@ fn remember(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
     session.add_created(peer.netns, link);
 }
 
-/// Compares the MAC address of the link in the sandbox with that of `inner`, the interface of prevResult.
-fn check_mac(object: &str, link: &Link, inner: Option<&Interface>) -> Result<(), Error> {
-    match (recorded_mac(inner), link.mac) {
-        (Some(want), Some(have)) if want != have => Err(drift(object, format!("has MAC {have}, not {want}"))),
+/// Compares the MAC address of the link in the sandbox with that of `interface`, the interface of prevResult.
+fn check_mac(object: &str, link: &Link, interface: Option<&Interface>) -> Result<(), Error> {
+    match (recorded_mac(interface), link.mac) {
+        (Some(recorded), Some(actual)) if recorded != actual => {
+            Err(drift(object, format!("has MAC {actual}, not {recorded}")))
+        }
         _ => Ok(()),
     }
 }
@@ -129,6 +136,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let Some(parent) = &spec.parent else { return Error::from(error) };
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
     let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index;
+
     let neighbours = session.kernel.links(parent.netns, 0).unwrap_or_default();
     let here = neighbours.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
     let elsewhere = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
@@ -137,6 +145,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
         (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
         _ => "an interface in another network namespace".into(),
     };
+
     let msg = format!(
         "failed to create vlan: {} has an interface for this VLAN already, {}",
         parent.name,
@@ -149,11 +158,11 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
 
 /// Says which of the names is taken, and by what.
 fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: KernelError) -> Error {
-    let advice = |name: &str| format!("the sandbox has an interface {name} already; choose another CNI_IFNAME");
+    let advice = format!("the sandbox has an interface {} already; choose another CNI_IFNAME", owner.ifname);
     match session.kernel.link(spec.netns, &LinkName::Name(spec.name.clone())) {
         Ok(Some(link)) if spec.netns == Netns::Sandbox && OwnerTag::read(&link.alias) != Some(owner.tag()) => {
             Error::internal(format!("failed to create {} {:?}: file exists", spec.kind.name(), spec.name))
-                .with_details(advice(&spec.name))
+                .with_details(advice)
         }
         Ok(Some(_)) => Error::internal(format!(
             "container {} is already attached to network {} as {}: {error}",
@@ -165,7 +174,7 @@ fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: 
             "container veth name ({:?}) peer provided ({:?}) already exists",
             owner.ifname, spec.name
         ))
-        .with_details(advice(&owner.ifname)),
+        .with_details(advice),
         Err(_) => Error::from(error),
     }
 }

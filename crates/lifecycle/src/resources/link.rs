@@ -26,18 +26,19 @@ pub(super) fn ensure(
         None => create(session, network, spec)?,
     };
     check_usable(session, network, lifetime, spec, &link)?;
-    let index = || LinkName::Index(link.index);
+
     if spec.promisc && !link.promisc {
-        session.apply(Netns::Host, Change::Promisc(index(), true))?;
+        session.apply(Netns::Host, Change::Promisc(LinkName::Index(link.index), true))?;
     }
     if let Some(mac) = spec.mac.filter(|&mac| link.mac != Some(mac)) {
         change_mac(session, spec, &link, mac)?;
     }
     set_alias(session, network, &link)?;
+
     if !link.up {
         session.write_initial_sysctls(spec)?;
         if spec.up {
-            session.apply(Netns::Host, Change::Up(index(), true))?;
+            session.apply(Netns::Host, Change::Up(LinkName::Index(link.index), true))?;
         }
     }
     Ok(())
@@ -51,11 +52,11 @@ pub(super) fn check_existing(
     lifetime: LinkLifetime,
     resources: &[SharedResource],
 ) -> Result<(), Error> {
-    let is_link = |resource: &&SharedResource| matches!(resource, SharedResource::Link(_));
     // A single link is compared before it is changed, and without another look at the kernel.
-    if resources.iter().filter(is_link).count() < 2 {
+    if resources.iter().filter(|resource| matches!(resource, SharedResource::Link(_))).count() < 2 {
         return Ok(());
     }
+
     for resource in resources {
         if let SharedResource::Link(spec) = resource
             && let Some(link) = find(session, spec)?
@@ -80,6 +81,7 @@ fn check_usable(
         return Err(Error::config(format!("{:?} already exists but belongs to {other}", spec.name))
             .with_details("give each network devices of its own, or remove the other network first"));
     }
+
     let created = LinkSpec { up: false, promisc: false, mac: None, ..spec.clone() };
     compare_link(link, &created, index_of_attached(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
@@ -94,16 +96,18 @@ fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac)
             announcements.push(key);
         }
     }
-    let announce = |session: &mut Session<'_>, value| {
-        for key in &announcements {
-            // Ignore errors: without an announcement, the endpoints ask for the address again after 40 seconds.
-            let _ = session.kernel.set_sysctl(Netns::Host, key, value);
-        }
-    };
-    announce(session, "1");
+
+    set_announcements(session, &announcements, "1");
     let changed = session.apply(Netns::Host, Change::Mac(LinkName::Index(link.index), mac));
-    announce(session, "0");
+    set_announcements(session, &announcements, "0");
     Ok(changed?)
+}
+
+fn set_announcements(session: &mut Session<'_>, keys: &[String], value: &str) {
+    for key in keys {
+        // Ignore errors: without an announcement, the endpoints ask for the address again after 40 seconds.
+        let _ = session.kernel.set_sysctl(Netns::Host, key, value);
+    }
 }
 
 /// Says in the alias of a link for which network it was created. The kernel ignores the alias when a link is created.
@@ -125,10 +129,13 @@ pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> R
 /// A shared link by its name. A veth pair is also found by the name of its other end (`cni0.100`): the reference plugin
 /// gives this end a random name.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
-    let found = session.link(Netns::Host, &spec.name)?;
-    let Some(peer) = spec.peer.as_ref().filter(|_| found.is_none()) else { return Ok(found) };
-    let is_pair_on_host = |peer: &Link| peer.kind == LinkKind::Veth && peer.parent_netns.is_none();
-    let Some(peer) = session.link(Netns::Host, &peer.name)?.filter(is_pair_on_host) else { return Ok(None) };
+    let link = session.link(Netns::Host, &spec.name)?;
+    let Some(peer) = spec.peer.as_ref().filter(|_| link.is_none()) else { return Ok(link) };
+
+    let Some(peer @ Link { kind: LinkKind::Veth, parent_netns: None, .. }) = session.link(Netns::Host, &peer.name)?
+    else {
+        return Ok(None);
+    };
     let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
     // Other resources of the network use the name of the description.
     let link = link.map(|link| Link { name: spec.name.clone(), ..link });
@@ -157,6 +164,7 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
         Err(error) if error.errno == EOPNOTSUPP => return Err(link_errors::not_supported(spec, error)),
         Err(error) => return Err(link_errors::refused_by_parent(session, spec, error)),
     }
+
     let link = session.kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))?;
     let link = link
         .ok_or_else(|| Error::new(Code::TryAgain, format!("another program has deleted {}; try again", spec.name)))?;
@@ -167,11 +175,11 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
 /// Restores the bridge and the MTU of a shared link that exists, if we have created it. [`ensure`] does the rest.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_us) else { return Ok(()) };
-    let index = || LinkName::Index(link.index);
+
     session.restore_master(&link, spec)?;
     // The kernel changes the MTU of a bridge with those of its ports.
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&spec.kind, spec.mtu.filter(|mtu| link.mtu != *mtu)) {
-        session.queue(Netns::Host, Change::Mtu(index(), mtu));
+        session.queue(Netns::Host, Change::Mtu(LinkName::Index(link.index), mtu));
     }
     session.flush()?;
     session.forget();

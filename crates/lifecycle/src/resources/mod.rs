@@ -147,16 +147,17 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
 /// Restores the resources of an endpoint that differ from their description, in order. Intact ones are not changed.
 pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
-        let one = slice::from_ref(resource);
+        let single = slice::from_ref(resource);
         // What is known about links may have changed with the resource before.
         session.forget();
-        if !is_different(check_all(session, one))? {
+        if !is_different(check_all(session, single))? {
             continue;
         }
+
         session.forget();
         match resource {
             Resource::Address { netns, link, address } => address::repair(session, *netns, link, *address)?,
-            _ => create_all(session, one)?,
+            _ => create_all(session, single)?,
         }
     }
     Ok(())
@@ -171,18 +172,19 @@ pub(crate) fn repair_all_shared(
     resources: &[SharedResource],
 ) -> Result<(), Error> {
     for resource in resources {
-        let one = slice::from_ref(resource);
+        let single = slice::from_ref(resource);
         session.forget();
         match resource {
             SharedResource::Link(spec) => link::repair(session, spec)?,
-            SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, one))? => {
+            SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, single))? => {
                 vlans::set(session, link, vlans, *keep_default)?;
                 session.flush()?;
             }
             _ => {}
         }
+
         session.forget();
-        ensure_all(session, network, lifetime, one)?;
+        ensure_all(session, network, lifetime, single)?;
         if let SharedResource::Address { link, address, force: _ } = resource {
             address::repair(session, Netns::Host, link, *address)?;
         }

@@ -36,6 +36,7 @@ impl Creation<'_> {
         };
         let sandbox = if sockets.has_sandbox() || spec.needs_sandbox() { Some(sockets.sandbox_fd()?) } else { None };
         let references = References { attached_to, sandbox };
+
         let created = if spec.netns != requested_in {
             self.create_in_sandbox(sockets, references)
         } else {
@@ -49,6 +50,7 @@ impl Creation<'_> {
                 _ => self.create_in(sockets, requested_in, references),
             }
         };
+
         let created = created.map_err(|error| self.explain_deleted_parent(sockets, attached_to, error))?;
         if spec.netns == Netns::Host {
             sockets.host_links.push((spec.name.clone(), created.index));
@@ -58,7 +60,7 @@ impl Creation<'_> {
 
     /// The index of the parent or bridge of the new link.
     fn index_of(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<u32, KernelError> {
-        if let Some((_, index)) = sockets.host_links.iter().find(|(known, _)| netns == Netns::Host && known == name) {
+        if let Some((_, index)) = sockets.host_links.iter().find(|(cached, _)| netns == Netns::Host && cached == name) {
             return Ok(*index);
         }
         let link = get(sockets, netns, &LinkName::Name(name.to_owned()))?;
@@ -69,7 +71,7 @@ impl Creation<'_> {
     /// `EINVAL` for an index that does not exist.
     fn explain_deleted_parent(&self, sockets: &mut Sockets, attached_to: u32, error: KernelError) -> KernelError {
         let Some(name) = self.spec.attached_to() else { return error };
-        sockets.host_links.retain(|(known, _)| known != name);
+        sockets.host_links.retain(|(cached, _)| cached != name);
         match get(sockets, self.spec.requested_in(), &LinkName::Name(name.to_owned())) {
             Ok(link) if link.as_ref().is_none_or(|link| link.index != attached_to) => {
                 self.error(Errno::ENODEV, format!("{name} was deleted"))
@@ -88,6 +90,7 @@ impl Creation<'_> {
         let socket = sockets.socket(netns)?;
         let mut batch = socket.batch();
         message::create(&mut batch, self.spec, &self.spec.name, references);
+
         let mut created = None;
         let read_echo = |message: Message<'_>| {
             if let Some(link) = message::parse(&message).filter(|link| link.name == self.spec.name) {
@@ -98,6 +101,7 @@ impl Creation<'_> {
         if let Some(Err(refusal)) = answers.into_iter().next() {
             return Err(self.refused(refusal));
         }
+
         match created {
             Some(created) => Ok(created),
             // All kernels that were tested have sent the new link.
@@ -110,9 +114,11 @@ impl Creation<'_> {
         let failed = |error: std::io::Error| KernelError::io(&*self.what, &error);
         let LinkSpec { name, netns, .. } = self.spec;
         let device = sockets.run_in(*netns, || OpenTap::create(name, tap))?.map_err(failed)?;
+
         let index = self.look_up(sockets, *netns, name)?.index;
         let settings = |batch: &mut Batch| message::configure(batch, index, self.spec, references);
         sockets.send(*netns, &self.what, settings)?.map_err(|refusal| self.refused(refusal))?;
+
         device.keep().map_err(failed)?;
         self.look_up(sockets, *netns, name)
     }
@@ -158,6 +164,7 @@ impl Creation<'_> {
     ) -> Result<CreatedLink, KernelError> {
         self.request_in_sandbox(sockets, temporary, references)?.map_err(|refusal| self.refused(refusal))?;
         let created = self.look_up(sockets, Netns::Sandbox, temporary)?;
+
         let rename = |batch: &mut Batch| message::rename(batch, created.index, &self.spec.name);
         let Err(refusal) = sockets.send(Netns::Sandbox, &self.what, rename)? else { return Ok(created) };
         let _ = sockets.send(Netns::Sandbox, &self.what, |batch| message::delete(batch, created.index))?;

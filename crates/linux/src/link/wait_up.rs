@@ -17,7 +17,7 @@ use crate::sockets::{Sockets, open_rtnetlink};
 /// `IF_OPER_UP` (RFC 2863).
 const IF_OPER_UP: u8 = 6;
 /// How long to wait until a bridge port forwards. The reference plugin waits up to 2.55 seconds.
-const TIME_LIMIT: Duration = Duration::from_secs(2);
+const UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the operational state of a link of the host is up, for at most two seconds. Returns the link in its last state.
 pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, KernelError> {
@@ -25,20 +25,24 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
     let failed = |error: io::Error| KernelError::io(what(), &error);
     let mut look_up =
         || get(sockets, Netns::Host, name)?.ok_or_else(|| KernelError::new(what(), Errno::ENODEV as i32, ""));
+
     let mut link = look_up()?;
     if link.operstate == IF_OPER_UP {
         return Ok(link);
     }
+
     let mut events = open_rtnetlink()?;
     events.join(RTNLGRP_LINK).map_err(failed)?;
     // The link may have come up before the socket received events.
     link = look_up()?;
-    let deadline = Instant::now() + TIME_LIMIT;
+
+    let deadline = Instant::now() + UP_TIMEOUT;
     while link.operstate != IF_OPER_UP {
         let remaining = deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
             return Ok(link);
         }
+
         wait_readable(&events, remaining).map_err(failed)?;
         let received = events.receive_now(|message| {
             if let Some(event) = parse(&message).filter(|event| event.index == link.index && event.operstate != 0) {
@@ -55,9 +59,9 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
     Ok(link)
 }
 
-/// Waits until a socket has a message, a signal arrives or the time limit is over.
-fn wait_readable(socket: &Netlink, limit: Duration) -> io::Result<()> {
-    let timeout = PollTimeout::try_from(limit + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
+/// Waits until a socket has a message, a signal arrives or the timeout is over.
+fn wait_readable(socket: &Netlink, timeout: Duration) -> io::Result<()> {
+    let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(socket.socket().as_fd(), PollFlags::POLLIN)], timeout) {
         Ok(_) | Err(Errno::EINTR) => Ok(()),
         Err(errno) => Err(errno.into()),

@@ -19,19 +19,20 @@ pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
-/// Deletes connections to ports that an attachment has published, unless they lead to one of the endpoints in `all`.
-/// These are the redirections of the same ports, also those of the container's other attachments.
+/// Deletes connections to ports that an attachment has published, unless they lead to an endpoint in
+/// `of_same_ports`: the redirections of these ports, also those of the container's other attachments.
 pub(crate) fn delete_misdirected(
-    own: &[Redirection],
-    all: &[Redirection],
+    redirections: &[Redirection],
+    of_same_ports: &[Redirection],
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
-    let all = by_port(all);
+    let of_same_ports = by_port(of_same_ports);
     let mut own_addresses = OwnAddresses::new(is_own_address);
-    delete(own, &mut |redirection, flow| {
-        let same_port = all.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
+
+    delete(redirections, &mut |redirection, flow| {
+        let same_port = of_same_ports.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Other hosts of an overlay may have containers with the port.
-        if same_port.iter().any(|one| one.target == flow.answers_from) || is_ingress_address(flow.answers_from.0) {
+        if same_port.iter().any(|other| other.target == flow.answers_from) || is_ingress_address(flow.answers_from.0) {
             return Ok(false);
         }
         if let Some(host) = redirection.host {
@@ -69,6 +70,7 @@ pub(crate) fn delete_without_target(
             requests.entry((family, protocol)).or_default().insert(port);
         }
     }
+
     let mut own_addresses = OwnAddresses::new(is_own_address);
     for ((family, protocol), ports) in requests {
         let mut conntrack = Conntrack::open()?;
@@ -94,20 +96,20 @@ pub(crate) fn delete_without_target(
 /// Asks the kernel only once whether an address belongs to the host.
 struct OwnAddresses {
     is_own_address: IsOwnAddress,
-    known: BTreeMap<IpAddr, bool>,
+    cache: BTreeMap<IpAddr, bool>,
 }
 
 impl OwnAddresses {
     const fn new(is_own_address: IsOwnAddress) -> Self {
-        Self { is_own_address, known: BTreeMap::new() }
+        Self { is_own_address, cache: BTreeMap::new() }
     }
 
     fn contains(&mut self, address: IpAddr) -> Result<bool, KernelError> {
-        if let Some(is_own) = self.known.get(&address) {
+        if let Some(is_own) = self.cache.get(&address) {
             return Ok(*is_own);
         }
         let is_own = (self.is_own_address)(address)?;
-        self.known.insert(address, is_own);
+        self.cache.insert(address, is_own);
         Ok(is_own)
     }
 }
@@ -115,8 +117,8 @@ impl OwnAddresses {
 /// The redirections of [`PROTOCOLS`], by the port of the host.
 fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>> {
     let mut by_port: HashMap<_, Vec<&Redirection>> = HashMap::new();
-    for one in redirections.iter().filter(|one| PROTOCOLS.contains(&one.protocol)) {
-        by_port.entry(one.host_port()).or_default().push(one);
+    for redirection in redirections.iter().filter(|redirection| PROTOCOLS.contains(&redirection.protocol)) {
+        by_port.entry(redirection.host_port()).or_default().push(redirection);
     }
     by_port
 }
@@ -130,6 +132,7 @@ fn delete(
     if by_port.is_empty() {
         return Ok(());
     }
+
     let mut conntrack = Conntrack::open()?;
     for (family, protocol) in Family::BOTH.into_iter().flat_map(|family| PROTOCOLS.map(|protocol| (family, protocol))) {
         let same = by_port.keys().filter(|port| (port.family, port.protocol) == (family, protocol));
@@ -137,6 +140,7 @@ fn delete(
         if ports.is_empty() {
             continue;
         }
+
         let mut selected = Vec::new();
         for flow in conntrack.flows(family, protocol, &ports)? {
             for redirection in by_port.get(&HostPort { family, protocol, port: flow.port }).into_iter().flatten() {

@@ -113,6 +113,7 @@ impl HostFirewall {
         if required.is_empty() {
             return Ok(());
         }
+
         let admin = intents.iter().find_map(|intent| match intent {
             Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
             _ => None,
@@ -122,6 +123,7 @@ impl HostFirewall {
         if !accepts.is_empty() {
             questions.push(ASK_FIREWALLD);
         }
+
         let mut firewalld = None;
         let mut accept = |nft: &mut Nft, answers: &[Answer]| {
             firewalld = answers.last().cloned();
@@ -134,6 +136,7 @@ impl HostFirewall {
         {
             result = ruleset::install(nft, &required, &questions, &mut accept);
         }
+
         let has_new_chains = result.map_err(|error| explain(error, nft))?;
         accept::create_in_legacy(&accepts, admin, has_new_chains)?;
         if accepts.is_empty() { Ok(()) } else { self.add_to_zone(intents, &accepts, firewalld.as_ref()) }

@@ -59,6 +59,7 @@ impl Firewall for HostFirewall {
             return Ok(Vec::new());
         }
         let intents = self.with_backends(intents);
+
         // What the reference plugins have made before an upgrade may replace masquerading, ports and forwarding.
         let (masquerading, rest): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
@@ -66,12 +67,14 @@ impl Firewall for HostFirewall {
             rest.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
         // If the rule is missing, the kernel may not have nftables for bridges.
         rest.retain(|intent| *intent != Intent::DropRouterAdvertisements);
+
         let mut differences = self.compare_nftables(owner, &rest)?;
         if has_vxlan(&rest) {
             differences.extend(vxlan_senders::compare(self.required_nft()?, &owner.network, &rest)?);
         }
         differences.extend(self.compare_forwarding(owner, &forwarding)?);
         differences.extend(self.compare_ports(owner, &rest)?);
+
         let missing = self.compare_nftables(owner, &masquerading)?;
         if !missing.is_empty() && !self.has_reference_masquerading(owner)? {
             differences.extend(missing);

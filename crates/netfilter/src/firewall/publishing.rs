@@ -33,17 +33,22 @@ impl HostFirewall {
         let by_nftables = publications(intents, Backend::Nftables);
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
-            by_nftables.iter().filter(|one| one.ingress).try_for_each(|one| check_network(nft, one))?;
-            let all = nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
+            for publication in by_nftables.iter().filter(|publication| publication.ingress) {
+                check_network(nft, publication)?;
+            }
+
+            let of_same_ports =
+                nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
             nftables::ports::conditions::install(nft, owner, &by_nftables)?;
-            let own: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
-            conntrack::delete_misdirected(&own, &all, self.is_own_address)?;
+            let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
+            conntrack::delete_misdirected(&redirections, &of_same_ports, self.is_own_address)?;
         }
+
         for publication in publications(intents, Backend::Iptables) {
-            let mut all = iptables::host_ports::install(self.nft()?, owner, publication)?;
-            let own: Vec<Redirection> = Redirection::of(publication).collect();
-            all.extend_from_slice(&own);
-            conntrack::delete_misdirected(&own, &all, self.is_own_address)?;
+            let mut of_same_ports = iptables::host_ports::install(self.nft()?, owner, publication)?;
+            let redirections: Vec<Redirection> = Redirection::of(publication).collect();
+            of_same_ports.extend_from_slice(&redirections);
+            conntrack::delete_misdirected(&redirections, &of_same_ports, self.is_own_address)?;
         }
         Ok(())
     }
@@ -62,6 +67,7 @@ impl HostFirewall {
                 differences.clear();
             }
         }
+
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare(self.nft()?, owner, publication)?;
             // The host may have preferred the other backend when the container was connected.

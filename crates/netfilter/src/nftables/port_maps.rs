@@ -101,6 +101,7 @@ pub(crate) static BASE: Base = Base {
         let label = Rule::default().set_label(TO_HOST).comment("for publish-postrouting");
         let conditional = Rule::default().verdict(Verdict::Jump(CONDITIONAL.into())).comment("ports with conditions");
         let rules = [vec![label, conditional], redirect(Family::V4), redirect(Family::V6)].concat();
+
         vec![
             Chain { table: INET, name: PUBLISH.into(), hook: None, rules },
             // Called after the chains of iptables, because the first chain that redirects a connection decides. So the ports
@@ -130,6 +131,7 @@ fn redirect(family: Family) -> Vec<Rule> {
         (&key[1..], &maps.host_ports, "to a port with hostIP"),
         (&key[2..], &maps.ports, "to a port of all addresses"),
     ];
+
     let rule = |(selectors, map, reason)| {
         Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
     };
@@ -161,6 +163,7 @@ fn masquerade() -> Vec<Rule> {
         let (to, from) = (endpoint(Selector::OIFNAME, family), endpoint(Selector::IIFNAME, family));
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST);
+
         rules.push((redirected().lookup(&to, &maps(family).masqueraded), "masqAll"));
         rules.push((redirected().lookup(&from, hairpins), "from the container's own network"));
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();

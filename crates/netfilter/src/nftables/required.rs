@@ -131,7 +131,7 @@ impl Required {
     }
 
     pub(super) fn add_base(&mut self, base: &'static Base) {
-        if !self.bases.iter().any(|one| std::ptr::eq(*one, base)) {
+        if !self.bases.iter().any(|other| std::ptr::eq(*other, base)) {
             self.bases.push(base);
         }
     }
@@ -143,7 +143,7 @@ impl Required {
 
     fn add_chain(&mut self, user: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
-        if !self.elements.iter().any(|one| one.is_at(&user)) {
+        if !self.elements.iter().any(|element| element.is_at(&user)) {
             self.elements.push(user);
             self.chains.push(chain);
         }
@@ -154,6 +154,7 @@ impl Required {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &forwarding::ACCEPT } else { &forwarding::ACCEPT_ALL };
         self.share(owner, SharedChain::of_subnet(accept, device, address));
+
         if !only_host_ports && mode != Inbound::Everything {
             // Its rules use the sets of published ports.
             self.add_base(&port_maps::BASE);

@@ -41,11 +41,14 @@ pub(super) fn look_up(nft: &mut Nft, required: &Required, questions: &[Question<
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
     let mut elements: Vec<Element> = required.chains.iter().flat_map(SharedChain::elements).collect();
     elements.extend_from_slice(&required.elements);
+
     let all_chains = bases.iter().flat_map(|(_, chains)| chains).chain(&chains);
-    let mut all: Vec<Question<'_>> = all_chains.map(|chain| Question::Chain(chain.table, &chain.name)).collect();
-    all.extend(elements.iter().map(Question::Element));
-    all.extend_from_slice(questions);
-    let View { generation, answers } = nft.ask(&all)?;
+    let mut all_questions: Vec<Question<'_>> =
+        all_chains.map(|chain| Question::Chain(chain.table, &chain.name)).collect();
+    all_questions.extend(elements.iter().map(Question::Element));
+    all_questions.extend_from_slice(questions);
+    let View { generation, answers } = nft.ask(&all_questions)?;
+
     let mut answers = answers.into_iter();
     let mut see = |wanted| {
         let state = answers.next().and_then(|answer| answer.chain());
@@ -89,6 +92,7 @@ impl Seen {
         if *uses as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
             return Ok(Vec::new());
         }
+
         let rules = nft.rules(wanted.table, &wanted.name)?.into_iter();
         let delete = rules.map(|rule| Step::DeleteRule(wanted.table, rule.chain, rule.handle));
         Ok(delete.chain(wanted.add_rules()).collect())
@@ -98,7 +102,7 @@ impl Seen {
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));
-        let elements = self.elements.iter().filter_map(|(_, found)| found.as_ref()?.target());
+        let elements = self.elements.iter().filter_map(|(_, existing)| existing.as_ref()?.target());
         rules.count() + elements.filter(|target| *target == name).count()
     }
 
@@ -123,18 +127,15 @@ pub(super) fn compare_rules(
     chain: &str,
     rules: &[Rule],
 ) -> Result<Option<String>, KernelError> {
-    let found = nft.rules(table, chain)?;
     // Each of our rules has a comment. The administrator may have added others.
-    let mut comments: Vec<&str> = found.iter().map(|rule| rule.comment.as_str()).collect();
-    let mut is_missing = |rule: &Rule| match comments.iter().position(|comment| *comment == rule.comment) {
-        Some(at) => {
-            comments.remove(at);
-            false
-        }
-        None => true,
-    };
-    let is_incomplete = rules.iter().any(&mut is_missing);
-    Ok(is_incomplete.then(|| format!("chain {chain} of {table} has lost rules")))
+    let mut comments: Vec<String> = nft.rules(table, chain)?.into_iter().map(|rule| rule.comment).collect();
+    for rule in rules {
+        let Some(index) = comments.iter().position(|comment| *comment == rule.comment) else {
+            return Ok(Some(format!("chain {chain} of {table} has lost rules")));
+        };
+        comments.remove(index);
+    }
+    Ok(None)
 }
 
 /// Plans more steps for a transaction, from the answers to the caller's questions.
@@ -153,9 +154,10 @@ pub(crate) fn install(
         let new = required.chains.iter().zip(&seen.chains).filter(|(_, seen)| seen.uses.is_none());
         let new: Vec<SharedChain> = new.map(|(chain, _)| chain.clone()).collect();
         has_new_chains |= !new.is_empty();
+
         let mut steps = seen.create_chains(nft)?;
-        for (wanted, found) in seen.elements {
-            steps.extend(plan_element(nft, wanted, found, &steps)?);
+        for (wanted, existing) in seen.elements {
+            steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
         steps.extend(other_tables::create(nft, &forwarding::accepts(&new))?);
         steps.extend(plan_more(nft, &seen.answers)?);
@@ -168,21 +170,24 @@ pub(crate) fn install(
 fn plan_element(
     nft: &mut Nft,
     wanted: Element,
-    mut found: Option<Element>,
+    mut existing: Option<Element>,
     steps: &[Step],
 ) -> Result<Vec<Step>, KernelError> {
-    if found.is_none() {
-        found = find_overlap(nft, &wanted, steps)?;
+    if existing.is_none() {
+        existing = find_overlap(nft, &wanted, steps)?;
     }
-    match found {
+
+    match existing {
         None => Ok(vec![Step::AddElement(wanted)]),
-        Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&wanted.comment) => {
-            Err(owner_conflict(&wanted, &found))
+        Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
+            Err(owner_conflict(&wanted, &existing))
         }
         // The comment of a user changes when ADD has completed a network of 6580995 or 1d1cf5d.
-        Some(found) if (&found.verdict, &found.comment) == (&wanted.verdict, &wanted.comment) => Ok(Vec::new()),
+        Some(existing) if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment) => {
+            Ok(Vec::new())
+        }
         // It belongs to a shared chain, so another network needs it.
-        Some(found) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &found)?),
+        Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
 }
@@ -191,21 +196,22 @@ fn plan_element(
 pub(crate) fn compare(nft: &mut Nft, required: &Required) -> Result<Vec<String>, KernelError> {
     let seen = look_up(nft, required, &[])?;
     let mut differences = seen.compare_chains(nft)?;
-    differences.extend(seen.elements.iter().filter_map(|(wanted, found)| compare_element(wanted, found.as_ref())));
+    differences
+        .extend(seen.elements.iter().filter_map(|(wanted, existing)| compare_element(wanted, existing.as_ref())));
     differences.extend(other_tables::compare(nft, &required.accepts())?);
     Ok(differences)
 }
 
-fn compare_element(wanted: &Element, found: Option<&Element>) -> Option<String> {
+fn compare_element(wanted: &Element, existing: Option<&Element>) -> Option<String> {
     let element = format!("element {wanted} of {}", wanted.set);
-    match found {
+    match existing {
         None => Some(format!("{element} is missing")),
-        Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&wanted.comment) => {
-            Some(format!("{element} belongs to {}", found.comment))
+        Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
+            Some(format!("{element} belongs to {}", existing.comment))
         }
-        Some(found) if found.verdict != wanted.verdict => {
+        Some(existing) if existing.verdict != wanted.verdict => {
             let target = |element: &Element| element.target().unwrap_or("no chain").to_owned();
-            Some(format!("{element} jumps to {}, not {}", target(found), target(wanted)))
+            Some(format!("{element} jumps to {}, not {}", target(existing), target(wanted)))
         }
         Some(_) => None,
     }
@@ -214,13 +220,14 @@ fn compare_element(wanted: &Element, found: Option<&Element>) -> Option<String> 
 /// Deletes the elements of one endpoint. `known` are its intents, if the caller knows them.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
-    let is_own = |one: &OwnerTag| *one == tag;
+    let is_own = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
         // The configuration or the MAC address may have changed since ADD, but not the name of the port.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let questions: Vec<Question<'_>> = std::iter::once(&port).chain(&elements).map(Question::Element).collect();
         let answers = nft.ask(&questions)?.answers;
+
         if !answers.iter().any(Answer::exists) {
             return Ok(());
         }
@@ -243,6 +250,7 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
+
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
@@ -272,12 +280,12 @@ pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
 
 /// Deletes those of the elements that still exist and belong to a selected owner.
 fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
-    for some in elements.chunks(MAX_STEPS) {
-        let questions: Vec<Question<'_>> = some.iter().map(Question::Element).collect();
+    for chunk in elements.chunks(MAX_STEPS) {
+        let questions: Vec<Question<'_>> = chunk.iter().map(Question::Element).collect();
         nft.transact(|nft| {
-            let found = nft.ask(&questions)?.answers.into_iter().filter_map(Answer::element);
+            let existing = nft.ask(&questions)?.answers.into_iter().filter_map(Answer::element);
             // Other changes do not matter, so the generation is not sent.
-            Ok((None, found.filter(|element| is_of(element, select)).map(Step::DeleteElement).collect()))
+            Ok((None, existing.filter(|element| is_of(element, select)).map(Step::DeleteElement).collect()))
         })?;
     }
     Ok(())
@@ -294,11 +302,12 @@ pub(crate) fn delete_users(
         nft.transact(|nft| {
             let generation = nft.generation()?;
             let users = nft.elements(&[&USERS])?.into_iter();
-            let (mut own, mut others): (Vec<_>, Vec<_>) = users.partition(|user| is_of(user, select));
-            is_complete = own.len() <= MAX_STEPS;
-            others.extend(own.drain(own.len().min(MAX_STEPS)..));
-            let unused = unused_chains(own.iter().filter_map(Element::target), &others);
-            Ok((Some(generation), plan_deletion(nft, own, unused, delete_accepts)?))
+            let (mut leaving, mut staying): (Vec<_>, Vec<_>) = users.partition(|user| is_of(user, select));
+            is_complete = leaving.len() <= MAX_STEPS;
+            staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
+
+            let unused = unused_chains(leaving.iter().filter_map(Element::target), &staying);
+            Ok((Some(generation), plan_deletion(nft, leaving, unused, delete_accepts)?))
         })?;
     }
     Ok(())
@@ -321,14 +330,16 @@ fn plan_deletion(
     chains.truncate(MAX_STEPS);
     let accepts = forwarding::accepts(&chains);
     let seen = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
+
     let mut steps: Vec<Step> = users.into_iter().map(Step::DeleteElement).collect();
-    let own = seen
+    let jumps = seen
         .elements
         .into_iter()
-        .filter(|(wanted, found)| found.as_ref().is_some_and(|found| found.verdict == wanted.verdict));
-    steps.extend(own.map(|(element, _)| Step::DeleteElement(element)));
-    let existing = seen.chains.into_iter().filter(|chain| chain.uses.is_some());
-    steps.extend(existing.map(|chain| Step::DeleteChain(INET, chain.wanted.name)));
+        .filter(|(wanted, existing)| existing.as_ref().is_some_and(|existing| existing.verdict == wanted.verdict));
+    steps.extend(jumps.map(|(element, _)| Step::DeleteElement(element)));
+    let existing_chains = seen.chains.into_iter().filter(|chain| chain.uses.is_some());
+    steps.extend(existing_chains.map(|chain| Step::DeleteChain(INET, chain.wanted.name)));
+
     if !accepts.is_empty() {
         steps.extend(other_tables::delete(nft, &accepts)?);
         steps.extend(delete_accepts(nft, &accepts)?);

@@ -18,7 +18,7 @@ const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
 /// Questions in one send. Each is answered by two datagrams, and all must fit into the socket's buffer (about 200 KiB).
-const QUESTIONS: usize = 32;
+const MAX_QUESTIONS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
@@ -56,10 +56,10 @@ impl Nft {
 
     /// Asks for objects in one send, or in several if there are very many.
     pub(crate) fn ask(&mut self, questions: &[Question<'_>]) -> Result<View, KernelError> {
-        let (first, rest) = questions.split_at(questions.len().min(QUESTIONS));
+        let (first, rest) = questions.split_at(questions.len().min(MAX_QUESTIONS));
         let mut view = self.ask_once(first)?;
-        for some in rest.chunks(QUESTIONS) {
-            view.answers.extend(self.ask_once(some)?.answers);
+        for chunk in rest.chunks(MAX_QUESTIONS) {
+            view.answers.extend(self.ask_once(chunk)?.answers);
         }
         Ok(view)
     }
@@ -68,18 +68,20 @@ impl Nft {
         let mut batch = self.socket.batch();
         let first = batch.message(MessageType::GetGeneration.number(), flags::ACK, &header(0, 0));
         questions.iter().for_each(|question| question.write(&mut batch));
+
         let mut view = View { generation: 0, answers: vec![Answer::Absent; questions.len()] };
         let read = |message: Message<'_>| match message.sequence.wrapping_sub(first) as usize {
             0 => view.generation = read::generation(&message),
-            at => view.answers[at - 1] = questions[at - 1].read(&message),
+            index => view.answers[index - 1] = questions[index - 1].read(&message),
         };
         let results = self.socket.exchange(&batch, read).map_err(|error| KernelError::io("ask nf_tables", &error))?;
-        for (at, result) in results.into_iter().enumerate() {
+
+        for (index, result) in results.into_iter().enumerate() {
             match result {
                 Ok(()) => {}
-                Err(refusal) if at > 0 && matches!(refusal.errno, ENOENT | ERANGE) => {}
-                Err(refusal) if at == 0 => return Err(refused("ask nf_tables for its generation", refusal)),
-                Err(refusal) => return Err(refused(questions[at - 1].describe(), refusal)),
+                Err(refusal) if index > 0 && matches!(refusal.errno, ENOENT | ERANGE) => {}
+                Err(refusal) if index == 0 => return Err(refused("ask nf_tables for its generation", refusal)),
+                Err(refusal) => return Err(refused(questions[index - 1].describe(), refusal)),
             }
         }
         Ok(view)
@@ -100,6 +102,7 @@ impl Nft {
             if steps.is_empty() {
                 return Ok(());
             }
+
             match self.commit_once(generation.filter(|_| attempt < TRIES_WITH_GENERATION), &steps) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
@@ -123,7 +126,7 @@ impl Nft {
     /// Lets the kernel check changes without making them. Returns the first step that it refuses, with the error number.
     pub(crate) fn try_out(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
         let (_, refusal) = self.send(None, steps, false)?;
-        Ok(refusal.and_then(|(at, refusal)| Some((at.checked_sub(1)?, refusal.errno))))
+        Ok(refusal.and_then(|(index, refusal)| Some((index.checked_sub(1)?, refusal.errno))))
     }
 
     /// Fails with `ERESTART` if another program has changed something since the generation.
@@ -134,8 +137,8 @@ impl Nft {
             (_, Some((0, refusal))) if refusal.errno == ERESTART => {
                 Err(KernelError::new("change nf_tables", ERESTART, "another program keeps changing it"))
             }
-            (_, Some((at, refusal))) => {
-                let step = at.checked_sub(1).and_then(|at| steps.get(at));
+            (_, Some((index, refusal))) => {
+                let step = index.checked_sub(1).and_then(|index| steps.get(index));
                 let what = step.map_or_else(|| "commit the changes of nf_tables".into(), Step::describe);
                 Err(refused(what, refusal))
             }
@@ -161,17 +164,21 @@ impl Nft {
         if end {
             batch.message(BATCH_END, 0, &header(0, SUBSYSTEM));
         }
+
         let io = |error| KernelError::io("change nf_tables", &error);
         let trace = Trace::start();
         self.socket.send(&batch).map_err(io)?;
         trace.print(steps.iter().map(Step::describe));
+
         let (mut acknowledged, mut refusal) = (false, None::<(usize, Refusal)>);
         let mut read = |message: Message<'_>| {
-            let at = message.sequence.wrapping_sub(first) as usize;
+            let index = message.sequence.wrapping_sub(first) as usize;
             match netlink::acknowledgement(&message) {
-                Some(Ok(())) if at < batch.count() => acknowledged = true,
-                Some(Err(error)) if at < batch.count() && refusal.as_ref().is_none_or(|(first, _)| at < *first) => {
-                    refusal = Some((at, error));
+                Some(Ok(())) if index < batch.count() => acknowledged = true,
+                Some(Err(error))
+                    if index < batch.count() && refusal.as_ref().is_none_or(|(first, _)| index < *first) =>
+                {
+                    refusal = Some((index, error));
                 }
                 Some(_) | None => {}
             }
@@ -184,28 +191,29 @@ impl Nft {
 
     /// All elements of some sets, each once. A set that does not exist has none.
     pub(crate) fn elements(&mut self, sets: &[&'static Set]) -> Result<Vec<Element>, KernelError> {
-        let mut all = Vec::new();
+        let mut elements = Vec::new();
         for set in sets {
-            all.append(&mut self.elements_of(set.name, set)?);
+            elements.append(&mut self.elements_of(set.name, set)?);
         }
-        Ok(all)
+        Ok(elements)
     }
 
     /// The elements of the set `name` as elements of `set`, which is in the same table and has keys of the same length.
     pub(crate) fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
-        let each = |found: &mut Vec<Element>, message: Message<'_>| found.extend(read::elements(set, &message));
+        let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));
         let what = || format!("set {name} of {}", set.table);
         let mut elements = self.list(MessageType::GetElement, Some(set.table), fill, each, what)?;
+
         // A hash table that grows while the kernel lists it may show an element twice.
-        elements.sort_by(|one, two| one.key.cmp(&two.key));
-        elements.dedup_by(|one, two| one.key == two.key);
+        elements.sort_by(|a, b| a.key.cmp(&b.key));
+        elements.dedup_by(|a, b| a.key == b.key);
         Ok(elements)
     }
 
     /// The names and types of a table's sets. If the table does not exist, there are none.
     pub(crate) fn sets(&mut self, table: Table) -> Result<Vec<(String, SetType)>, KernelError> {
-        let each = |found: &mut Vec<_>, message: Message<'_>| found.extend(read::set(&message));
+        let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::set(&message));
         self.list(MessageType::GetSet, Some(table), |_| {}, each, || format!("the sets of {table}"))
     }
 
@@ -224,15 +232,16 @@ impl Nft {
         let is = |value: Option<&[u8]>, name: &str| {
             value.and_then(|value| value.strip_suffix(&[0])) == Some(name.as_bytes())
         };
-        let each = |found: &mut Vec<T>, message: Message<'_>| {
+        let each = |listed: &mut Vec<T>, message: Message<'_>| {
             let rule = message.attributes(HEADER);
             // Kernels before 5.9 list the rules of all chains if the chain has a hook.
             if is(rule.find(NFTA_RULE_TABLE), table.name)
                 && chain.is_none_or(|chain| is(rule.find(NFTA_RULE_CHAIN), chain))
             {
-                found.extend(read(rule));
+                listed.extend(read(rule));
             }
         };
+
         let name = |batch: &mut Batch| chain.into_iter().for_each(|chain| batch.text(NFTA_RULE_CHAIN, chain));
         let what =
             || chain.map_or_else(|| format!("the rules of {table}"), |chain| format!("chain {chain} of {table}"));
@@ -241,24 +250,26 @@ impl Nft {
 
     /// Whether any rule or set of a table has one of these byte sequences.
     pub(crate) fn contains(&mut self, table: Table, wanted: &[Vec<u8>]) -> Result<bool, KernelError> {
-        let has = |bytes: &[u8]| wanted.iter().any(|one| bytes.windows(one.len()).any(|part| part == one));
+        let has =
+            |bytes: &[u8]| wanted.iter().any(|sequence| bytes.windows(sequence.len()).any(|window| window == sequence));
         let rules = self.list_rules(table, None, |rule| {
             rule.find(NFTA_RULE_EXPRESSIONS).filter(|expressions| has(expressions)).map(drop)
         })?;
-        let mut found = !rules.is_empty();
+
+        let mut is_contained = !rules.is_empty();
         for (name, _) in self.sets(table)? {
             let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, &name);
-            let each = |_: &mut Vec<()>, message: Message<'_>| found |= has(message.payload);
+            let each = |_: &mut Vec<()>, message: Message<'_>| is_contained |= has(message.payload);
             self.list(MessageType::GetElement, Some(table), fill, each, || format!("set {name} of {table}"))?;
         }
-        Ok(found)
+        Ok(is_contained)
     }
 
     /// All chains of a table, or of all tables.
     pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
-        let each = |found: &mut Vec<ListedChain>, message: Message<'_>| {
+        let each = |listed: &mut Vec<ListedChain>, message: Message<'_>| {
             let is_wanted = |chain: &ListedChain| table.is_none_or(|table| chain.table == table.name);
-            found.extend(read::chain(&message).filter(is_wanted));
+            listed.extend(read::chain(&message).filter(is_wanted));
         };
         let what = || table.map_or_else(|| "the chains of nf_tables".into(), |table| format!("the chains of {table}"));
         self.list(MessageType::GetChain, table, |_| {}, each, what)

@@ -75,6 +75,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
                 is_complete = true;
                 return Ok((None, Vec::new()));
             }
+
             let existing = nft.elements(&[&HOSTS4, &HOSTS6])?;
             let mut existing: HashMap<_, Element> =
                 existing.into_iter().map(|element| ((element.set.name, element.key.clone()), element)).collect();
@@ -85,6 +86,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
                     old => new.push((old, wanted)),
                 }
             }
+
             // Ranges of a set must not overlap, so those that end come first.
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));

@@ -82,6 +82,7 @@ fn write_chain(port: (Protocol, u16), targets: &BTreeSet<SocketAddr>, number: &m
         if targets.is_empty() {
             continue;
         }
+
         // The kernel's hash has at least two values.
         let slots = targets.len().max(2);
         let set = targets_set(family, *number);
@@ -91,6 +92,7 @@ fn write_chain(port: (Protocol, u16), targets: &BTreeSet<SocketAddr>, number: &m
             let data = Key::default().address(target.ip()).bytes(&target.port().to_be_bytes()).done();
             Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
         }));
+
         let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
         let rule = Rule::default().family(family).l4proto(port.0.number()).then([
             Expression::Load(Selector::saddr(family), FIRST),
@@ -142,16 +144,18 @@ pub(crate) fn set(
     if wanted.is_empty() && nft.elements(&[&PORTS])?.is_empty() {
         return Ok(written);
     }
+
     let mut is_complete = false;
     while !is_complete {
-        let mut some = Vec::new();
+        let mut changed = Vec::new();
         nft.transact(|nft| {
-            some.clear();
+            changed.clear();
             let names: Vec<String> = wanted.keys().copied().map(chain_name).collect();
             let questions: Vec<Question<'_>> = names.iter().map(|name| Question::Chain(INET, name)).collect();
             let base = Required { bases: vec![&port_maps::BASE, &LOCAL_PORTS_BASE], ..Required::default() };
             let seen = look_up(nft, &base, &questions)?;
             let mut steps = seen.create_chains(nft)?;
+
             let existing: HashMap<Vec<u8>, Element> =
                 nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
             if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
@@ -159,6 +163,7 @@ pub(crate) fn set(
                 // Ports with conditions come first, because they are more specific.
                 steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
             }
+
             let mut elements = replace_elements(nft, wanted)?;
             if elements.len() > MAX_STEPS {
                 elements.truncate(MAX_STEPS);
@@ -166,14 +171,16 @@ pub(crate) fn set(
                 return Ok((Some(seen.generation), steps));
             }
             steps.append(&mut elements);
+
             let mut number = 1;
             for ((port, PortTargets { targets, .. }), answer) in wanted.iter().zip(&seen.answers) {
                 let jump = element(*port);
                 let has_rules = answer.chain().is_some_and(|chain| chain.uses > 1);
-                let is_known = earlier.get(port).is_some_and(|one| one.targets == *targets) || written.contains(port);
+                let is_known =
+                    earlier.get(port).is_some_and(|previous| previous.targets == *targets) || written.contains(port);
                 if !(is_known && has_rules) {
                     steps.extend(write_chain(*port, targets, &mut number));
-                    some.push(*port);
+                    changed.push(*port);
                 }
                 if !existing.contains_key(&jump.key) {
                     steps.push(Step::AddElement(jump));
@@ -182,19 +189,20 @@ pub(crate) fn set(
                     break;
                 }
             }
+
             is_complete = steps.len() <= MAX_STEPS;
             if is_complete {
                 let keys: HashSet<Vec<u8>> = wanted.keys().map(|port| element(*port).key).collect();
                 for old in existing.into_values().filter(|element| !keys.contains(&element.key)) {
                     let chain = old.target().map(str::to_owned);
-                    some.extend(port_of(&old));
+                    changed.extend(port_of(&old));
                     steps.push(Step::DeleteElement(old));
                     steps.extend(chain.map(|name| Step::DeleteChain(INET, name)));
                 }
             }
             Ok((Some(seen.generation), steps))
         })?;
-        written.extend(some);
+        written.extend(changed);
     }
     Ok(written)
 }

@@ -121,7 +121,8 @@ const INGRESS: u32 = 0x400;
 impl Entry {
     /// The entries for some publications.
     pub(super) fn of(owner: &Owner, publications: &[&Publication]) -> Vec<Self> {
-        let mut entries: Vec<Self> = publications.iter().flat_map(|one| Self::of_publication(owner, one)).collect();
+        let mut entries: Vec<Self> =
+            publications.iter().flat_map(|publication| Self::of_publication(owner, publication)).collect();
         // A port without an address and one with 0.0.0.0 are the same.
         let mut seen = HashSet::with_capacity(entries.len());
         entries.retain(|entry| seen.insert((entry.host_port, entry.host, entry.target_port)));
@@ -149,7 +150,7 @@ impl Entry {
     }
 
     pub(super) fn is_of(&self, tag: &OwnerTag) -> bool {
-        OwnerTag::read(&self.comment).is_some_and(|own| own == *tag)
+        OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
 
     /// Whether both are the same publication. 6580995 and 1d1cf5d did not store `has_default_route`.
@@ -202,6 +203,7 @@ impl Entry {
             | if self.conditional { CONDITIONAL } else { 0 }
             | if self.has_default_route { 0 } else { NO_DEFAULT_ROUTE }
             | if self.ingress { INGRESS } else { 0 };
+
         let data = Key::default().address(self.host.unwrap_or(unspecified)).address(self.target);
         let data = data.bytes(&self.target_port.to_be_bytes()).ifname(&self.device).bytes(&flags.to_ne_bytes());
         Element { data: data.done(), comment: self.comment.clone(), ..slot(self.host_port, index) }
@@ -215,6 +217,7 @@ impl Entry {
         let (port, rest) = rest.split_at_checked(4)?;
         let (device, flags) = rest.split_at_checked(16)?;
         let flags = netlink::read_u32(flags);
+
         Some(Self {
             host_port,
             host: address(host).filter(|host| !host.is_unspecified()),
@@ -242,6 +245,7 @@ impl Entry {
             (true, None) => &maps.interface_ports,
             (true, Some(_)) => &maps.interface_host_ports,
         };
+
         let key = if own_network { Key::default().ifname(&self.device) } else { Key::default() };
         let key = self.host.into_iter().fold(key, Key::address);
         let key = add_port(key, self.host_port.protocol, self.host_port.port);
@@ -279,11 +283,12 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
             elements.push(element);
         }
     };
+
     for (index, entry) in entries.iter().enumerate() {
         add(entry.element(index));
         if !entry.conditional {
-            let same = entries.iter().filter(|other| !other.conditional && other.host == entry.host);
-            let first = same.min_by_key(|other| !other.has_default_route);
+            let same_address = entries.iter().filter(|other| !other.conditional && other.host == entry.host);
+            let first = same_address.min_by_key(|other| !other.has_default_route);
             if first == Some(entry) {
                 add(entry.redirect(false));
             } else if !entry.device.is_empty() && first.is_some_and(|first| first.device != entry.device) {

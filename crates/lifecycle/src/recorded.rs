@@ -1,0 +1,64 @@
+//! Reads prevResult: the result of ADD that the runtime has recorded.
+
+use cni::{AddResult, Code, Error, Interface};
+use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
+
+/// The result of ADD, which a driver that creates a link needs.
+pub(crate) fn required_result<D: Driver>(
+    driver: &D,
+    owner: &Owner,
+    previous: Option<&AddResult>,
+) -> Result<AddResult, Error> {
+    match previous {
+        Some(previous) => Ok(previous.clone()),
+        // The reference's loopback plugin needs no result, either.
+        None if driver.endpoint(owner, Mac([0; 6])).link.is_none() => Ok(AddResult::default()),
+        None => Err(Error::config("Required prevResult missing")),
+    }
+}
+
+/// The interface of `owner` in the result of ADD. Fails if it was in another sandbox, or if the sandbox does not exist
+/// any more.
+pub(crate) fn recorded_interface<'a, D: Driver>(
+    kernel: &dyn Kernel,
+    owner: &Owner,
+    sandbox: &str,
+    previous: &'a AddResult,
+) -> Result<Option<&'a Interface>, Error> {
+    if D::ISOLATION == Isolation::Private && !kernel.has_sandbox() {
+        return Err(Error::new(Code::InvalidNetns, format!("the sandbox {sandbox} is gone")));
+    }
+    match sandbox_interface(previous, owner) {
+        Some(interface) if interface.sandbox != sandbox => Err(Error::config(format!(
+            "Sandbox in prevResult {} doesn't match configured netns: {sandbox}",
+            interface.sandbox
+        ))),
+        interface => Ok(interface),
+    }
+}
+
+/// The interface of `owner` in a result of ADD.
+pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, owner: &Owner) -> Option<&'a Interface> {
+    result.interfaces.iter().find(|link| link.name == owner.ifname && !link.sandbox.is_empty())
+}
+
+/// The MAC address that an interface had after ADD.
+pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
+    interface?.mac.parse().ok()
+}
+
+/// Changes the name of the endpoint's link on the host in its resources: the reference plugins give it another one.
+pub(crate) fn rename_link(resources: &mut [Resource], from: &str, to: &str) {
+    for resource in resources {
+        if let Resource::Port { link, .. }
+        | Resource::IsolatedPort { link }
+        | Resource::Vlans { link, .. }
+        | Resource::Up { netns: Netns::Host, link }
+        | Resource::Address { netns: Netns::Host, link, .. }
+        | Resource::Route { netns: Netns::Host, link, .. } = resource
+            && link == from
+        {
+            to.clone_into(link);
+        }
+    }
+}
