@@ -57,8 +57,8 @@ impl<'kernel> Session<'kernel> {
 
     /// A link by its name. The kernel is asked the first time only.
     pub(crate) fn link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
-        if let Some(cached) = self.state.links.iter().find(|cached| cached.netns == netns && cached.link.name == name) {
-            return Ok(Some(cached.link.clone()));
+        if let Some(link) = self.cached_link(netns, name) {
+            return Ok(Some(link.clone()));
         }
 
         let link = self.kernel.link(netns, &LinkName::Name(name.to_owned()))?;
@@ -66,6 +66,11 @@ impl<'kernel> Session<'kernel> {
             self.add_known(netns, link.clone());
         }
         Ok(link)
+    }
+
+    fn cached_link(&self, netns: Netns, name: &str) -> Option<&Link> {
+        let cached = self.state.links.iter().find(|cached| cached.netns == netns && cached.link.name == name)?;
+        Some(&cached.link)
     }
 
     /// A link for the result of ADD. A bridge that we have not created is looked up again, because it may have taken
@@ -83,6 +88,9 @@ impl<'kernel> Session<'kernel> {
 
     /// The index of a link that must exist.
     pub(crate) fn index(&mut self, netns: Netns, name: &str) -> Result<u32, Error> {
+        if let Some(link) = self.cached_link(netns, name) {
+            return Ok(link.index);
+        }
         let link = self.link(netns, name)?;
         link.map(|link| link.index)
             .ok_or_else(|| Error::internal(format!("look up {name} {netns}: there is no such link")))
