@@ -36,11 +36,11 @@ fn the_route_takes_the_traffic_if_it_names_its_gateway_or_the_runtime_is_kuberne
     let host = Host::new();
     host.run("ip link add up0 up type veth peer name up1");
     host.run("ip link set up1 up");
-    let bridge = second_network("bridge").with("bridge", "br-second");
+    let bridge = |name: &str| second_network("bridge").with("bridge", name);
     let macvlan = second_network("macvlan").with("master", "up0");
     let cases = [
-        (bridge.clone().ipam("routes", routes_with_gateways()), ""),
-        (bridge.with("isDefaultGateway", true), KUBERNETES),
+        (bridge("br-lan").ipam("routes", routes_with_gateways()), ""),
+        (bridge("br-gateway").with("isDefaultGateway", true), KUBERNETES),
         (macvlan.clone().ipam("routes", routes_with_gateways()), ""),
         (macvlan.routes(&["0.0.0.0/0", "::/0"]), KUBERNETES),
     ];
