@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication};
+use crate::{Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication};
 
 /// One thing that the firewall should do. The backend decides which rules that takes.
 ///
@@ -176,32 +176,6 @@ pub enum ControlPlane {
     Evpn,
 }
 
-/// The firewall that has the rules for masquerading and published ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Backend {
-    /// nf_tables, by netlink.
-    Nftables,
-    /// iptables and ip6tables.
-    Iptables,
-}
-
-impl Backend {
-    /// The backend with this name in a configuration.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Nftables, Self::Iptables].into_iter().find(|backend| backend.name() == name)
-    }
-
-    /// Its name in configurations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Nftables => "nftables",
-            Self::Iptables => "iptables",
-        }
-    }
-}
-
 /// The plugin to which firewall rules belong.
 ///
 /// All plugins of a chain have the same owner, so the owner alone does not say whose DEL deletes a rule.
@@ -245,12 +219,12 @@ pub trait Firewall {
         false
     }
 
-    /// Whether `network` may lack what newer versions of this program create: an older version has made its rules, and no
-    /// ADD or REPAIR has completed them since. CHECK accepts that.
+    /// Whether `network` may lack objects, because 6580995 or 1d1cf5d has made its rules, and no ADD or REPAIR has
+    /// completed them since. CHECK accepts that.
     ///
     /// # Errors
     /// When the rules cannot be read.
-    fn has_older_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
+    fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
     }
 
@@ -264,7 +238,7 @@ pub trait Firewall {
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
     /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and none
-    /// if the network [has older rules](Firewall::has_older_rules).
+    /// if the network [has outdated rules](Firewall::has_outdated_rules).
     ///
     /// # Errors
     /// When the rules cannot be read.

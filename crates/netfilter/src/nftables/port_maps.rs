@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 use ipnet::IpNet;
 
-use crate::nft::{DataType, Expression, Hook, Rule, Selector, Set, Value, Verdict};
 use crate::nftables::definition::{Base, Chain, INET, set};
+use crate::wire::{DataType, Expression, Hook, Rule, Selector, Set, Value, Verdict};
 
 /// The label of connections that were sent to an address of the host. It is set before the destination is changed,
 /// because later rules cannot see the first destination. Labels with names are counted from 0, so 126 is not used.
@@ -101,6 +101,7 @@ pub(crate) static BASE: Base = Base {
         let label = Rule::default().set_label(TO_HOST).comment("for publish-postrouting");
         let conditional = Rule::default().verdict(Verdict::Jump(CONDITIONAL.into())).comment("ports with conditions");
         let rules = [vec![label, conditional], redirect(Family::V4), redirect(Family::V6)].concat();
+
         vec![
             Chain { table: INET, name: PUBLISH.into(), hook: None, rules },
             // Called after the chains of iptables, because the first chain that redirects a connection decides. So the ports
@@ -130,6 +131,7 @@ fn redirect(family: Family) -> Vec<Rule> {
         (&key[1..], &maps.host_ports, "to a port with hostIP"),
         (&key[2..], &maps.ports, "to a port of all addresses"),
     ];
+
     let rule = |(selectors, map, reason)| {
         Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
     };
@@ -161,6 +163,7 @@ fn masquerade() -> Vec<Rule> {
         let (to, from) = (endpoint(Selector::OIFNAME, family), endpoint(Selector::IIFNAME, family));
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST);
+
         rules.push((redirected().lookup(&to, &maps(family).masqueraded), "masqAll"));
         rules.push((redirected().lookup(&from, hairpins), "from the container's own network"));
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
@@ -178,7 +181,7 @@ fn masquerade() -> Vec<Rule> {
 /// changed, and not at all with `route_localnet`.
 fn drop_loopback() -> Vec<Rule> {
     let from_others = || {
-        let lo = crate::nft::Key::default().ifname("lo").done();
+        let lo = crate::wire::Key::default().ifname("lo").done();
         Rule::default().compare(Selector::IIFNAME, false, lo)
     };
     [from_others().daddr(LOOPBACK), from_others().saddr(LOOPBACK)]

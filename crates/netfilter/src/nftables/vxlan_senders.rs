@@ -11,12 +11,12 @@ use std::net::IpAddr;
 
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 
-use crate::nft::{Answer, Element, Key, Nft, Question, Step, View};
 use crate::nftables::definition::{Chain, INET};
-use crate::nftables::older_vxlan;
 use crate::nftables::required::Required;
-use crate::nftables::ruleset::{self, STEPS, is_of, look_up};
+use crate::nftables::ruleset::{self, is_of, look_up};
+use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
+use crate::wire::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 
 /// What must exist for an overlay.
 struct Wanted {
@@ -68,7 +68,7 @@ impl Wanted {
         let uses = seen.answers.first().and_then(Answer::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
         match &found {
-            None if older_vxlan::has(nft, network)? => return Ok((seen.generation, Vec::new())),
+            None if upgrade::overlays::has(nft, network)? => return Ok((seen.generation, Vec::new())),
             Some(found) if found.comment == registration.comment && is_whole => return Ok((seen.generation, steps)),
             Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&registration.comment) => {
                 return Err(overlay.conflict(found));
@@ -108,8 +108,8 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         while !is_complete {
             nft.transact(|nft| {
                 let (generation, mut steps) = wanted.plan(nft, network)?;
-                is_complete = steps.len() <= STEPS;
-                steps.truncate(STEPS);
+                is_complete = steps.len() <= MAX_STEPS;
+                steps.truncate(MAX_STEPS);
                 Ok((Some(generation), steps))
             })?;
         }
@@ -154,8 +154,8 @@ pub(crate) fn set_hosts(
             if registration.is_some() {
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
-            is_complete = steps.len() <= STEPS;
-            steps.truncate(STEPS);
+            is_complete = steps.len() <= MAX_STEPS;
+            steps.truncate(MAX_STEPS);
             if let Some(registration) = registration.filter(|_| !steps.is_empty()) {
                 steps.extend([Step::DeleteElement(registration.clone()), Step::AddElement(registration)]);
             }
@@ -180,7 +180,7 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, JUMPS, &[wanted.overlay.jump()])?);
     }
-    if !differences.is_empty() && older_vxlan::has(nft, network)? {
+    if !differences.is_empty() && upgrade::overlays::has(nft, network)? {
         differences.clear();
     }
     Ok(differences)
@@ -204,5 +204,5 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
         steps.extend(registrations.into_iter().map(Step::DeleteElement));
         Ok((Some(generation), steps))
     })?;
-    older_vxlan::delete(nft, network)
+    upgrade::overlays::delete(nft, network)
 }

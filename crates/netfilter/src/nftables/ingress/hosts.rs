@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use ipnet::IpNet;
 use model::{Family, KernelError, Mac};
 
-use crate::nft::{DataType, Element, Expression, FIRST, Hook, Key, Nft, Rule, Selector, Set, Step, Value, register};
 use crate::nftables::definition::{BRIDGE, Base, Chain};
-use crate::nftables::ruleset::STEPS;
+use crate::wire::{
+    DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value, register,
+};
 
 /// Group of the overlay's links and ingress addresses of a host -> MAC address of the host in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
@@ -70,10 +71,11 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
     while !is_complete {
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            if !nft.ask(&[crate::nft::Question::Chain(BRIDGE, "ingress-hosts-prerouting")])?.answers[0].exists() {
+            if !nft.ask(&[crate::wire::Question::Chain(BRIDGE, "ingress-hosts-prerouting")])?.answers[0].exists() {
                 is_complete = true;
                 return Ok((None, Vec::new()));
             }
+
             let existing = nft.elements(&[&HOSTS4, &HOSTS6])?;
             let mut existing: HashMap<_, Element> =
                 existing.into_iter().map(|element| ((element.set.name, element.key.clone()), element)).collect();
@@ -84,12 +86,13 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
                     old => new.push((old, wanted)),
                 }
             }
+
             // Ranges of a set must not overlap, so those that end come first.
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));
             steps.extend(new.into_iter().map(|(_, wanted)| Step::AddElement(wanted)));
-            is_complete = steps.len() <= STEPS;
-            steps.truncate(STEPS);
+            is_complete = steps.len() <= MAX_STEPS;
+            steps.truncate(MAX_STEPS);
             Ok((Some(generation), steps))
         })?;
     }

@@ -12,38 +12,21 @@ use std::sync::{Mutex, PoisonError};
 
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
-use crate::nft::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Hook, Key, Nft, Question, Rule, Selector, Set, Step, Value,
+use crate::nftables::definition::{INET, map};
+use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE};
+use crate::nftables::port_maps::{self, CONDITIONAL, keep_loopback, maps};
+use crate::nftables::required::Required;
+use crate::nftables::ruleset::look_up;
+use crate::wire::{
+    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Value,
     Verdict, register,
 };
-use crate::nftables::definition::{self, Base, Chain, INET, map};
-use crate::nftables::port_maps::{self, CONDITIONAL, TO_HOST, keep_loopback, maps};
-use crate::nftables::required::Required;
-use crate::nftables::ruleset::{STEPS, look_up};
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
-/// The ports that have a container on this host.
-static LOCAL_PORTS: Set = definition::set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
 const TARGETS: usize = 800;
-
-/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to its own container.
-pub(crate) static BASE: Base = Base {
-    table: INET,
-    sets: &[&LOCAL_PORTS],
-    open_chains: &[CONDITIONAL],
-    chains: || {
-        let chain = |(name, number)| {
-            let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
-            let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
-            let rule = rule.comment("before the container runtime's own rule for the port");
-            Chain::with_hook(name, Hook { kind: "nat", number, priority: -101 }, vec![rule])
-        };
-        [("ingress-ports-prerouting", 0), ("ingress-ports-output", 3)].map(chain).into()
-    },
-};
 
 /// The containers of an overlay that have a port of all its hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +82,7 @@ fn write_chain(port: (Protocol, u16), targets: &BTreeSet<SocketAddr>, number: &m
         if targets.is_empty() {
             continue;
         }
+
         // The kernel's hash has at least two values.
         let slots = targets.len().max(2);
         let set = targets_set(family, *number);
@@ -108,6 +92,7 @@ fn write_chain(port: (Protocol, u16), targets: &BTreeSet<SocketAddr>, number: &m
             let data = Key::default().address(target.ip()).bytes(&target.port().to_be_bytes()).done();
             Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
         }));
+
         let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
         let rule = Rule::default().family(family).l4proto(port.0.number()).then([
             Expression::Load(Selector::saddr(family), FIRST),
@@ -159,16 +144,18 @@ pub(crate) fn set(
     if wanted.is_empty() && nft.elements(&[&PORTS])?.is_empty() {
         return Ok(written);
     }
+
     let mut is_complete = false;
     while !is_complete {
-        let mut some = Vec::new();
+        let mut changed = Vec::new();
         nft.transact(|nft| {
-            some.clear();
+            changed.clear();
             let names: Vec<String> = wanted.keys().copied().map(chain_name).collect();
             let questions: Vec<Question<'_>> = names.iter().map(|name| Question::Chain(INET, name)).collect();
-            let base = Required { bases: vec![&port_maps::BASE, &BASE], ..Required::default() };
+            let base = Required { bases: vec![&port_maps::BASE, &LOCAL_PORTS_BASE], ..Required::default() };
             let seen = look_up(nft, &base, &questions)?;
             let mut steps = seen.create_chains(nft)?;
+
             let existing: HashMap<Vec<u8>, Element> =
                 nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
             if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
@@ -176,42 +163,46 @@ pub(crate) fn set(
                 // Ports with conditions come first, because they are more specific.
                 steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
             }
+
             let mut elements = replace_elements(nft, wanted)?;
-            if elements.len() > STEPS {
-                elements.truncate(STEPS);
+            if elements.len() > MAX_STEPS {
+                elements.truncate(MAX_STEPS);
                 steps.append(&mut elements);
                 return Ok((Some(seen.generation), steps));
             }
             steps.append(&mut elements);
+
             let mut number = 1;
             for ((port, PortTargets { targets, .. }), answer) in wanted.iter().zip(&seen.answers) {
                 let jump = element(*port);
                 let has_rules = answer.chain().is_some_and(|chain| chain.uses > 1);
-                let is_known = earlier.get(port).is_some_and(|one| one.targets == *targets) || written.contains(port);
+                let is_known =
+                    earlier.get(port).is_some_and(|previous| previous.targets == *targets) || written.contains(port);
                 if !(is_known && has_rules) {
                     steps.extend(write_chain(*port, targets, &mut number));
-                    some.push(*port);
+                    changed.push(*port);
                 }
                 if !existing.contains_key(&jump.key) {
                     steps.push(Step::AddElement(jump));
                 }
-                if steps.len() > STEPS {
+                if steps.len() > MAX_STEPS {
                     break;
                 }
             }
-            is_complete = steps.len() <= STEPS;
+
+            is_complete = steps.len() <= MAX_STEPS;
             if is_complete {
                 let keys: HashSet<Vec<u8>> = wanted.keys().map(|port| element(*port).key).collect();
                 for old in existing.into_values().filter(|element| !keys.contains(&element.key)) {
                     let chain = old.target().map(str::to_owned);
-                    some.extend(port_of(&old));
+                    changed.extend(port_of(&old));
                     steps.push(Step::DeleteElement(old));
                     steps.extend(chain.map(|name| Step::DeleteChain(INET, name)));
                 }
             }
             Ok((Some(seen.generation), steps))
         })?;
-        written.extend(some);
+        written.extend(changed);
     }
     Ok(written)
 }

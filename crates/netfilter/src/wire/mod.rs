@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 mod expression;
 mod message;
+mod notification;
 mod object;
 mod question;
 mod read;
@@ -12,10 +13,11 @@ mod socket;
 mod step;
 
 pub(crate) use expression::{Expression, FIRST, Selector, register};
+pub(crate) use notification::Notification;
 pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{ChainState, ListedChain, ListedRule, be32, expressions, rule_handle, verdict};
 pub(crate) use rule::Rule;
 pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, octets};
 pub(crate) use socket::Nft;
-pub(crate) use step::Step;
+pub(crate) use step::{MAX_STEPS, Step};
