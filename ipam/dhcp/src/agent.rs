@@ -23,7 +23,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ use cni::{Code, Error, Version};
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Mac, Netns};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use system::daemon::{UPGRADE_INTERVAL, watch_binary};
+use system::daemon::{NewBinary, UPGRADE_INTERVAL, watch_binary};
 use system::file::{self, Access, Durability};
 use system::log;
 
@@ -131,12 +131,13 @@ impl Agent {
     pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
         let mut last = Instant::now();
-        let (notify, upgrades) = mpsc::channel();
-        watch_binary(move |binary| drop(notify.send(binary)));
+        // No channel: its thread-local storage would cost each call of each plugin an mmap(2).
+        static UPGRADE: OnceLock<NewBinary> = OnceLock::new();
+        watch_binary(|binary| drop(UPGRADE.set(binary)));
         loop {
             // A request that waits for a server is finished first.
             if self.requests.load(Ordering::SeqCst) == 0
-                && let Ok(binary) = upgrades.try_recv()
+                && let Some(binary) = UPGRADE.get()
             {
                 return Err(binary.execute(&[]));
             }
