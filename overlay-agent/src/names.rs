@@ -8,7 +8,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dns::{Folder, RemoteEntry};
+use dns::{Directory, RemoteEntry};
 use model::KernelError;
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
@@ -30,7 +30,7 @@ pub(crate) fn watch_files() -> Arc<Notify> {
 }
 
 fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
-    let directory = Folder::unlocked();
+    let directory = Directory::unlocked();
     directory.create()?;
     upgrade::take_over_names(&directory)?;
 
@@ -50,7 +50,7 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
 /// Adds the names that the DNS server knows to the containers of this host.
 pub(crate) fn add_local(networks: &mut LocalNetworks) -> Result<(), KernelError> {
     for network in networks.values_mut() {
-        let names_by_address = Folder::unlocked().local_names(&network.definition.name)?;
+        let names_by_address = Directory::unlocked().local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
             for name in addresses.iter().filter_map(|address| names_by_address.get(address)).flatten() {
                 // Skip the first, the container id: a name may be equal to it.
@@ -71,7 +71,7 @@ pub(crate) fn write_remote(
     remote: &RemoteNetworks,
     keeps: impl Fn(IpAddr) -> bool,
 ) -> Result<(), KernelError> {
-    let directory = Folder::unlocked();
+    let directory = Directory::unlocked();
     for (vni, network) in networks {
         let endpoints = remote.get(vni).into_iter().flat_map(|network| network.endpoints.values());
         directory.set_remote(&network.definition.name, &endpoints.filter_map(entry).collect::<Vec<_>>(), &keeps)?;
@@ -91,7 +91,7 @@ pub(crate) fn change_remote(
         let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?));
         let (old, new): (Vec<_>, Vec<_>) = (old.collect(), new.collect());
         if !(old.is_empty() && new.is_empty()) {
-            Folder::unlocked().change_remote(&network.definition.name, &old, &new)?;
+            Directory::unlocked().change_remote(&network.definition.name, &old, &new)?;
         }
     }
     Ok(())

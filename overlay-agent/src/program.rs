@@ -29,7 +29,7 @@ struct Arguments {
     /// Socket for the plugin vxlan-overlay and for `cnm overlay`
     #[arg(long, value_name = "FILE", default_value = model::OVERLAY_AGENT_SOCKET)]
     socket: PathBuf,
-    /// Folder for what must survive a restart
+    /// Directory for what must survive a restart
     #[arg(long, value_name = "FOLDER", default_value = model::OVERLAY_AGENT_FOLDER)]
     state: PathBuf,
     /// Print a new key for the configuration file, and exit

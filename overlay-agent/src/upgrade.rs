@@ -34,6 +34,6 @@ pub(crate) fn take_over_firewall(firewall: &mut HostFirewall) -> Result<(), Kern
 }
 
 /// Takes over the DNS names of containers on other hosts, for which 1d1cf5d has one file for each network.
-pub(crate) fn take_over_names(directory: &dns::Folder) -> io::Result<()> {
+pub(crate) fn take_over_names(directory: &dns::Directory) -> io::Result<()> {
     directory.take_over_remote().map_err(io::Error::other)
 }

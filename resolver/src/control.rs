@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::{Folder, OK, UNKNOWN_REQUEST};
+use dns::{Directory, OK, UNKNOWN_REQUEST};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use system::daemon::watch_binary;
 use system::log;
@@ -33,12 +33,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers questions and requests until no container is left. Executes the new binary after an upgrade.
-pub(crate) async fn serve(folder: Folder, lock: &File, inherited: Inherited) -> io::Result<()> {
-    let (socket, log) = (folder.socket(), folder.log());
+pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherited) -> io::Result<()> {
+    let (socket, log) = (directory.socket(), directory.log());
     // A killed resolver has left it.
     let _ = fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket)?;
-    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(folder, inherited)));
+    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
     // After the socket exists: a plugin that does not find it expects that the files are read later.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(error);

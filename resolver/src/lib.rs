@@ -28,7 +28,7 @@ use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dns::Folder;
+use dns::Directory;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
@@ -75,17 +75,17 @@ fn run() -> io::Result<()> {
     setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, most, most))?;
 
-    let folder = Folder::unlocked();
-    folder.create()?;
-    descriptors.extend(upgrade::replace_22bfaad(&folder)?);
+    let directory = Directory::unlocked();
+    directory.create()?;
+    descriptors.extend(upgrade::replace_22bfaad(&directory)?);
     let mut inherited = Inherited::new(descriptors);
-    let directory = inherited.lock.take().map_or_else(|| File::open(folder.path()), Ok)?;
+    let directory = inherited.lock.take().map_or_else(|| File::open(directory.path()), Ok)?;
     if !lock(&directory) {
         return Ok(());
     }
 
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
-    LocalSet::new().block_on(&runtime, control::serve(folder, &directory, inherited))
+    LocalSet::new().block_on(&runtime, control::serve(directory, &directory, inherited))
 }
 
 /// Prevents that two resolvers run. Returns `false` if there is another one.

@@ -9,19 +9,19 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use dns::{Folder, NetworkFile};
+use dns::{Directory, NetworkFile};
 use nix::net::if_::if_nametoindex;
 
 /// The port of DNS.
 const PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Two changes of a folder within this time can have the same time stamp.
+/// Two changes of a directory within this time can have the same time stamp.
 const TIME_STAMP: Duration = Duration::from_millis(20);
 
 /// What changes when a file is replaced: its inode and the time of the change.
 type Version = (u64, SystemTime);
-/// The versions of a network's file, and of the folder with its containers on other hosts.
+/// The versions of a network's file, and of the directory with its containers on other hosts.
 type Versions = (Version, Option<Version>);
 
 /// The containers of a network by name and address.
@@ -104,32 +104,32 @@ impl Network {
 /// The networks of this host, and its DNS servers. Each file is read again when it has changed.
 #[derive(Debug)]
 pub(crate) struct Networks {
-    folder: Folder,
+    directory: Directory,
     known: RefCell<HashMap<String, (Versions, Rc<Network>)>>,
     resolv_conf: RefCell<(Option<Version>, Vec<SocketAddr>)>,
 }
 
 impl Networks {
-    pub(crate) fn new(folder: Folder) -> Self {
-        Self { folder, known: RefCell::default(), resolv_conf: RefCell::default() }
+    pub(crate) fn new(directory: Directory) -> Self {
+        Self { directory, known: RefCell::default(), resolv_conf: RefCell::default() }
     }
 
     /// The network with this file name. `None` if it has no containers on this host.
     pub(crate) fn get(&self, name: &str) -> Option<Rc<Network>> {
-        let paths = self.folder.network_paths(name);
+        let paths = self.directory.network_paths(name);
         let found = paths.iter().zip([false, true]).find_map(|(path, internal)| Some((path, version(path)?, internal)));
         let Some((path, file, internal)) = found else {
             self.known.borrow_mut().remove(name);
             return None;
         };
-        let remote = version(&self.folder.hosts_of(name));
+        let remote = version(&self.directory.hosts_of(name));
         let mut known = self.known.borrow_mut();
         if let Some((_, network)) = known.get(name).filter(|(known, _)| *known == (file, remote)) {
             return Some(Rc::clone(network));
         }
-        // If the folder has just changed, the next change may not be visible, so it is read again for the next question.
+        // If the directory has just changed, the next change may not be visible, so it is read again for the next question.
         let is_settled = remote.is_none_or(|(_, time)| time.elapsed().is_ok_and(|age| age > TIME_STAMP));
-        let text = fs::read_to_string(path).ok()? + &self.folder.remote_lines(name);
+        let text = fs::read_to_string(path).ok()? + &self.directory.remote_lines(name);
         let network = Rc::new(Network::new(name, &NetworkFile::parse(&text), internal));
         if is_settled {
             known.insert(name.to_owned(), ((file, remote), Rc::clone(&network)));
@@ -224,15 +224,15 @@ mod tests {
     #[test]
     fn names_of_other_hosts_are_right_after_each_of_many_changes() {
         Host::new().enter(|| {
-            let folder = Folder::unlocked();
-            fs::create_dir_all(folder.networks()).unwrap();
-            fs::write(&folder.network_paths("web")[0], "10.1.0.1\n").unwrap();
-            let networks = Networks::new(Folder::unlocked());
+            let directory = Directory::unlocked();
+            fs::create_dir_all(directory.networks()).unwrap();
+            fs::write(&directory.network_paths("web")[0], "10.1.0.1\n").unwrap();
+            let networks = Networks::new(Directory::unlocked());
             for number in 2..100 {
                 let ip = IpAddr::from([10, 1, 2, number]);
                 let host = [192, 0, 2, 2].into();
                 let entry = RemoteEntry { host, id: "one".into(), addresses: vec![ip], names: vec!["db".into()] };
-                folder.set_remote("web", &[entry], |_| false).unwrap();
+                directory.set_remote("web", &[entry], |_| false).unwrap();
                 assert_eq!(networks.get("web").unwrap().resolve("db"), Some(&[Address { ip, is_local: false }][..]));
             }
         });

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 
-use dns::{Folder, SandboxFile};
+use dns::{Directory, SandboxFile};
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Netns};
 use netfilter::DnsRedirection;
@@ -31,7 +31,7 @@ const ABANDONED: u32 = 6;
 
 /// All sockets.
 pub(crate) struct Sandboxes {
-    folder: Folder,
+    directory: Directory,
     networks: Rc<Networks>,
     /// The file of each attachment.
     attachments: HashMap<String, SandboxFile>,
@@ -59,10 +59,10 @@ struct OpenSandbox {
 }
 
 impl Sandboxes {
-    pub(crate) fn new(folder: Folder, inherited: Inherited) -> Self {
-        let networks = Rc::new(Networks::new(Folder::unlocked()));
+    pub(crate) fn new(directory: Directory, inherited: Inherited) -> Self {
+        let networks = Rc::new(Networks::new(Directory::unlocked()));
         Self {
-            folder,
+            directory,
             networks,
             attachments: HashMap::new(),
             open: HashMap::new(),
@@ -81,14 +81,14 @@ impl Sandboxes {
     pub(crate) fn are_unused(&self) -> bool {
         self.attachments.is_empty()
             && self.gateways.is_empty()
-            && self.folder.list_networks().is_ok_and(|all| all.is_empty())
+            && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
     /// Opens and closes sockets as the files say. Returns what failed.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
         self.close_deleted();
         let mut tags: BTreeSet<String> = self.attachments.keys().cloned().collect();
-        match self.folder.list_sandboxes() {
+        match self.directory.list_sandboxes() {
             Ok(listed) => tags.extend(listed),
             Err(error) => return vec![error.to_string()],
         }
@@ -106,7 +106,7 @@ impl Sandboxes {
     }
 
     fn update_attachment(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
-        let file = self.folder.read_sandbox(tag).map_err(|error| error.to_string())?;
+        let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let known = self.attachments.remove(tag);
         if let Some(known) = known.filter(|known| Some(known) != file.as_ref()) {
             self.update_sandbox(&known, peer)?;
@@ -151,7 +151,7 @@ impl Sandboxes {
 
     /// Listens on the host's addresses in the networks, if that is possible. Another DNS server may have the port.
     fn update_gateways(&mut self) {
-        let names = self.folder.list_networks().unwrap_or_default();
+        let names = self.directory.list_networks().unwrap_or_default();
         let mut networks: HashMap<IpAddr, Vec<String>> = HashMap::new();
         for name in names {
             for server in self.networks.get(&name).iter().flat_map(|network| network.servers.iter().copied()) {

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use dns::{Folder, UNKNOWN_REQUEST};
+use dns::{Directory, UNKNOWN_REQUEST};
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 use system::file::file_names;
 use system::running::{RunningProcess, Signal};
@@ -78,8 +78,8 @@ impl Inherited {
 ///
 /// # Errors
 /// If it does not end.
-pub(crate) fn replace_22bfaad(folder: &Folder) -> io::Result<Vec<OwnedFd>> {
-    let Some(process) = find_22bfaad(folder) else { return Ok(Vec::new()) };
+pub(crate) fn replace_22bfaad(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
+    let Some(process) = find_22bfaad(directory) else { return Ok(Vec::new()) };
     let numbers = file_names(&process.path("fd")).unwrap_or_default();
     // Without the right to trace the process, there are no copies, and the sockets are opened again.
     let descriptors = numbers.iter().filter_map(|number| process.descriptor(number.parse().ok()?).ok()).collect();
@@ -87,8 +87,8 @@ pub(crate) fn replace_22bfaad(folder: &Folder) -> io::Result<Vec<OwnedFd>> {
     Ok(descriptors)
 }
 
-fn find_22bfaad(folder: &Folder) -> Option<RunningProcess> {
-    let mut stream = UnixStream::connect(folder.socket()).ok()?;
+fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
+    let mut stream = UnixStream::connect(directory.socket()).ok()?;
     let process = RunningProcess::open(getsockopt(&stream, sockopt::PeerCredentials).ok()?.pid().try_into().ok()?, &[]);
     let mut response = String::new();
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;

@@ -10,32 +10,34 @@ use std::path::{Path, PathBuf};
 use model::KernelError;
 use system::running::{RunningProcess, Signal};
 
-/// The folder of a network. `None` if podman's plugin does not serve it.
-fn folder(network: &str) -> Option<PathBuf> {
+/// The directory of a network. `None` if podman's plugin does not serve it.
+fn directory(network: &str) -> Option<PathBuf> {
     let rootless = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     let roots = rootless.into_iter().chain([PathBuf::from("/run")]);
-    roots.map(|root| root.join("containers/cni/dnsname").join(network)).find(|folder| folder.join("pidfile").exists())
+    roots
+        .map(|root| root.join("containers/cni/dnsname").join(network))
+        .find(|directory| directory.join("pidfile").exists())
 }
 
 /// The lines of its file: an address and the names of a container.
 pub(crate) fn names(network: &str) -> Vec<String> {
-    let text = folder(network).and_then(|folder| fs::read_to_string(folder.join("addnhosts")).ok());
+    let text = directory(network).and_then(|directory| fs::read_to_string(directory.join("addnhosts")).ok());
     text.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 /// Ends the `dnsmasq` of a network, and removes its files.
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
-    let Some(folder) = folder(network) else { return Ok(()) };
+    let Some(directory) = directory(network) else { return Ok(()) };
     let stop = || {
-        process(&folder)?.map_or(Ok(()), |process| process.end(Signal::SIGKILL))?;
-        fs::remove_dir_all(&folder)
+        process(&directory)?.map_or(Ok(()), |process| process.end(Signal::SIGKILL))?;
+        fs::remove_dir_all(&directory)
     };
-    stop().map_err(|error| KernelError::io(format!("stop the dnsmasq of {}", folder.display()), &error))
+    stop().map_err(|error| KernelError::io(format!("stop the dnsmasq of {}", directory.display()), &error))
 }
 
 /// Removes the names of a container. Ends the `dnsmasq` if no other one is left.
 pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelError> {
-    let Some(folder) = folder(network) else { return Ok(()) };
+    let Some(directory) = directory(network) else { return Ok(()) };
     let is_removed = |line: &str| {
         line.split_whitespace().next().and_then(|ip| ip.parse().ok()).is_some_and(|ip: IpAddr| addresses.contains(&ip))
     };
@@ -45,15 +47,15 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
         return stop(network);
     }
     let reload = || {
-        fs::write(folder.join("addnhosts"), lines.join("\n") + "\n")?;
-        process(&folder)?.map_or(Ok(()), |process| process.signal(Signal::SIGHUP))
+        fs::write(directory.join("addnhosts"), lines.join("\n") + "\n")?;
+        process(&directory)?.map_or(Ok(()), |process| process.signal(Signal::SIGHUP))
     };
-    reload().map_err(|error| KernelError::io(format!("change the names in {}", folder.display()), &error))
+    reload().map_err(|error| KernelError::io(format!("change the names in {}", directory.display()), &error))
 }
 
 /// The running `dnsmasq`. It may have ended, and its id may belong to another process.
-fn process(folder: &Path) -> io::Result<Option<RunningProcess>> {
-    let id = fs::read_to_string(folder.join("pidfile"))?.trim().parse();
-    let configuration = format!("--conf-file={}", folder.join("dnsmasq.conf").display());
+fn process(directory: &Path) -> io::Result<Option<RunningProcess>> {
+    let id = fs::read_to_string(directory.join("pidfile"))?.trim().parse();
+    let configuration = format!("--conf-file={}", directory.join("dnsmasq.conf").display());
     Ok(id.ok().and_then(|id| RunningProcess::open(id, &["-u", "root", &configuration])))
 }

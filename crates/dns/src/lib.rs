@@ -5,8 +5,8 @@
 
 #![forbid(unsafe_code)]
 
+mod directory;
 mod dnsmasq;
-mod folder;
 mod network_file;
 mod remote;
 mod resolver;
@@ -17,8 +17,8 @@ use std::net::IpAddr;
 
 use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 
-pub use folder::Folder;
-use folder::{Network, file_name};
+pub use directory::Directory;
+use directory::{Network, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
 pub use resolver::{OK, PROGRAM, UNKNOWN_REQUEST, close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
@@ -37,27 +37,27 @@ impl DnsServer for HostDns {
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
         let name = &entry.owner.network;
-        let folder = Folder::lock()?;
-        let mut file = folder.read(name)?.map(|network| network.file).unwrap_or_default();
+        let directory = Directory::lock()?;
+        let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
         dnsmasq::names(name).iter().for_each(|line| file.add_foreign(line));
         file.set(entry);
-        folder.write(name, &Network { file, internal: entry.internal })?;
+        directory.write(name, &Network { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
         let tag = entry.owner.tag().to_string();
         if let Some(path) = self.sandbox.as_ref().filter(|_| !entry.gateway_only) {
             let sandbox = SandboxFile::new(path, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-            folder.write_sandbox(&tag, &sandbox)?;
+            directory.write_sandbox(&tag, &sandbox)?;
         }
-        resolver::update(&folder, &tag)
+        resolver::update(&directory, &tag)
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
         let DnsEntry { owner, names, .. } = entry;
-        let folder = Folder::unlocked();
-        let network = folder.read(&owner.network)?;
+        let directory = Directory::unlocked();
+        let network = directory.read(&owner.network)?;
         if !network.is_some_and(|network| network.file.contains(entry)) {
-            let [path, _] = folder.network_paths(&file_name(&owner.network));
+            let [path, _] = directory.network_paths(&file_name(&owner.network));
             return Ok(Some(format!(
                 "the names {} of the container are missing in {}",
                 names.join(", "),
@@ -65,9 +65,9 @@ impl DnsServer for HostDns {
             )));
         }
         let tag = owner.tag().to_string();
-        let answer = resolver::ask(&folder, &format!("check {tag}"))?;
+        let answer = resolver::ask(&directory, &format!("check {tag}"))?;
         // A container that 1d1cf5d has connected asks aardvark-dns until REPAIR.
-        if folder.read_sandbox(&tag)?.is_none() && (answer.is_some() || upgrade::is_aardvark_running(&folder)?) {
+        if directory.read_sandbox(&tag)?.is_none() && (answer.is_some() || upgrade::is_aardvark_running(&directory)?) {
             return Ok(None);
         }
         let not_running = || format!("{PROGRAM} is not running; `cnm repair` starts it");
@@ -93,10 +93,10 @@ impl DnsServer for HostDns {
 /// # Errors
 /// If the files of the networks cannot be read.
 pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
-    let folder = Folder::unlocked();
+    let directory = Directory::unlocked();
     let mut found = Vec::new();
-    for name in folder.list_networks()? {
-        found.extend(folder.read(&name)?.into_iter().flat_map(|network| network.file.servers));
+    for name in directory.list_networks()? {
+        found.extend(directory.read(&name)?.into_iter().flat_map(|network| network.file.servers));
     }
     Ok(found)
 }
@@ -109,33 +109,33 @@ fn remove_entries(
     remove: impl FnOnce(&mut NetworkFile),
     is_removed: impl Fn(&str) -> bool,
 ) -> Result<(), KernelError> {
-    if !Folder::unlocked().networks().exists() {
+    if !Directory::unlocked().networks().exists() {
         return Ok(());
     }
-    let folder = Folder::lock()?;
-    folder.remove_temporary()?;
-    if let Some(mut network) = folder.read(name)? {
+    let directory = Directory::lock()?;
+    directory.remove_temporary()?;
+    if let Some(mut network) = directory.read(name)? {
         remove(&mut network.file);
-        folder.write(name, &network)?;
+        directory.write(name, &network)?;
     }
 
     let mut requests = Vec::new();
-    for tag in folder.list_sandboxes()? {
+    for tag in directory.list_sandboxes()? {
         if is_removed(&tag) {
-            folder.remove_sandbox(&tag)?;
+            directory.remove_sandbox(&tag)?;
             requests.push(format!("update {tag}"));
         }
     }
 
-    if folder.list_networks()?.is_empty() {
-        upgrade::stop_aardvark(&folder)?;
-        folder::remove(&folder.log())?;
+    if directory.list_networks()?.is_empty() {
+        upgrade::stop_aardvark(&directory)?;
+        directory::remove(&directory.log())?;
     } else {
-        upgrade::reload_aardvark(&folder)?;
+        upgrade::reload_aardvark(&directory)?;
     }
     if requests.is_empty() {
         // An earlier DEL may have been killed before its request.
         requests.push("update".to_owned());
     }
-    requests.iter().try_for_each(|request| resolver::ask(&folder, request).map(drop))
+    requests.iter().try_for_each(|request| resolver::ask(&directory, request).map(drop))
 }

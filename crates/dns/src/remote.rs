@@ -9,14 +9,14 @@ use std::net::IpAddr;
 
 use model::KernelError;
 
-use crate::folder::{Folder, file_name, list, read, remove_with};
+use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::RemoteEntry;
 use crate::upgrade;
 
 /// The lines of a host's file: id and addresses of a container, and its names.
 type Lines = BTreeMap<String, String>;
 
-impl Folder {
+impl Directory {
     /// The names of the containers on this host that are in a network, by their addresses.
     ///
     /// # Errors
@@ -112,7 +112,7 @@ fn key_and_names(line: &str) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::in_new_folder;
+    use crate::directory::in_new_directory;
 
     const HOSTS: [&str; 2] = ["192.0.2.2", "fd00:2::3"];
 
@@ -125,47 +125,47 @@ mod tests {
         }
     }
 
-    fn lines(folder: &Folder) -> Vec<String> {
-        let mut lines: Vec<String> = folder.remote_lines("web").lines().map(str::to_owned).collect();
+    fn lines(directory: &Directory) -> Vec<String> {
+        let mut lines: Vec<String> = directory.remote_lines("web").lines().map(str::to_owned).collect();
         lines.sort();
         lines
     }
 
     #[test]
     fn changed_containers_replace_their_earlier_lines() {
-        in_new_folder(|folder| {
+        in_new_directory(|directory| {
             let first =
                 [entry(0, "one", "10.1.2.2", "a"), entry(0, "one", "10.1.2.3", "a"), entry(1, "two", "fd00::2", "b")];
-            folder.set_remote("web", &first, |_| false).unwrap();
+            directory.set_remote("web", &first, |_| false).unwrap();
             assert_eq!(
-                lines(folder),
+                lines(directory),
                 ["@192.0.2.2/one 10.1.2.2  a", "@192.0.2.2/one 10.1.2.3  a", "@fd00:2::3/two  fd00::2 b"]
             );
             // One interface gets another name, and the other container moves.
             let new = [entry(0, "one", "10.1.2.2", "c"), entry(0, "two", "fd00::2", "b")];
-            folder.change_remote("web", &[first[0].clone(), first[2].clone()], &new).unwrap();
+            directory.change_remote("web", &[first[0].clone(), first[2].clone()], &new).unwrap();
             assert_eq!(
-                lines(folder),
+                lines(directory),
                 ["@192.0.2.2/one 10.1.2.2  c", "@192.0.2.2/one 10.1.2.3  a", "@192.0.2.2/two  fd00::2 b"]
             );
-            assert_eq!(folder.remote_hosts("web").unwrap().len(), 1);
-            folder.change_remote("web", &[first[1].clone(), new[0].clone(), new[1].clone()], &[]).unwrap();
-            assert_eq!(lines(folder), [""; 0]);
+            assert_eq!(directory.remote_hosts("web").unwrap().len(), 1);
+            directory.change_remote("web", &[first[1].clone(), new[0].clone(), new[1].clone()], &[]).unwrap();
+            assert_eq!(lines(directory), [""; 0]);
         });
     }
 
     #[test]
     fn all_containers_of_a_host_are_replaced_unless_they_must_be_kept() {
-        in_new_folder(|folder| {
+        in_new_directory(|directory| {
             let first = [entry(0, "one", "10.1.2.2", "a"), entry(1, "two", "10.1.3.2", "b")];
-            folder.set_remote("web", &first, |_| false).unwrap();
+            directory.set_remote("web", &first, |_| false).unwrap();
             let new = [entry(1, "three", "10.1.3.3", "c")];
-            folder.set_remote("web", &new, |host| host == new[0].host).unwrap();
-            assert_eq!(lines(folder), ["@fd00:2::3/three 10.1.3.3  c", "@fd00:2::3/two 10.1.3.2  b"]);
-            folder.remove_remote_except(["web"]).unwrap();
-            assert_eq!(lines(folder).len(), 2);
-            folder.remove_remote_except(["other"]).unwrap();
-            assert_eq!(list(&folder.hosts()).unwrap(), [""; 0]);
+            directory.set_remote("web", &new, |host| host == new[0].host).unwrap();
+            assert_eq!(lines(directory), ["@fd00:2::3/three 10.1.3.3  c", "@fd00:2::3/two 10.1.3.2  b"]);
+            directory.remove_remote_except(["web"]).unwrap();
+            assert_eq!(lines(directory).len(), 2);
+            directory.remove_remote_except(["other"]).unwrap();
+            assert_eq!(list(&directory.hosts()).unwrap(), [""; 0]);
         });
     }
 }

@@ -20,7 +20,7 @@ use system::daemon::Daemon;
 use system::process::own_path;
 use system::programs;
 
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::upgrade;
 
 /// The name of the binary.
@@ -43,9 +43,9 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 }
 
 /// Sends a request to the running resolver. `None` if none is running, or if it has just ended.
-pub(crate) fn ask(folder: &Folder, request: &str) -> Result<Option<String>, KernelError> {
+pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
     let exchange = || -> io::Result<Option<String>> {
-        let mut stream = UnixStream::connect(folder.socket())?;
+        let mut stream = UnixStream::connect(directory.socket())?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
         stream.shutdown(Shutdown::Write)?;
@@ -71,17 +71,17 @@ pub(crate) fn ask(folder: &Folder, request: &str) -> Result<Option<String>, Kern
 }
 
 /// Like [`ask`], but also `None` if the resolver is that of 22bfaad.
-fn ask_current(folder: &Folder, request: &str) -> Result<Option<String>, KernelError> {
-    Ok(ask(folder, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
+fn ask_current(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
+    Ok(ask(directory, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
 }
 
 /// Makes the resolver open the sockets of an attachment. Starts it if it is not running.
-pub(crate) fn update(folder: &Folder, tag: &str) -> Result<(), KernelError> {
+pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
-    let mut response = ask_current(folder, &request)?;
+    let mut response = ask_current(directory, &request)?;
     if response.is_none() {
         start_resolver(&find_program()?)?;
-        response = ask(folder, &request)?;
+        response = ask(directory, &request)?;
     }
     match response.as_deref() {
         Some(OK) => Ok(()),
@@ -95,15 +95,15 @@ pub(crate) fn update(folder: &Folder, tag: &str) -> Result<(), KernelError> {
 /// # Errors
 /// If it does not start.
 pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
-    let folder = Folder::unlocked();
-    upgrade::stop_aardvark(&folder)?;
-    Daemon { name: PROGRAM, program, arguments: &[], log: &folder.log() }
-        .start(|| matches!(ask_current(&folder, "version"), Ok(Some(_))))
+    let directory = Directory::unlocked();
+    upgrade::stop_aardvark(&directory)?;
+    Daemon { name: PROGRAM, program, arguments: &[], log: &directory.log() }
+        .start(|| matches!(ask_current(&directory, "version"), Ok(Some(_))))
         .map_err(|error| KernelError::io(format!("start {PROGRAM}"), &error))
 }
 
 /// Makes the resolver close its sockets in deleted sandboxes, which keep their network namespaces alive.
 pub fn close_deleted_sandboxes() {
     // Ignore errors: the resolver also closes them by itself, a moment later.
-    let _ = ask(&Folder::unlocked(), "update");
+    let _ = ask(&Directory::unlocked(), "update");
 }

@@ -8,63 +8,63 @@ use std::path::PathBuf;
 use model::KernelError;
 use system::running::{RunningProcess, Signal, find_by_arguments};
 
-use crate::folder::{AARDVARK_PID_FILE, Folder, list, read, remove, remove_with};
+use crate::directory::{AARDVARK_PID_FILE, Directory, list, read, remove, remove_with};
 use crate::network_file::host_of;
 
 /// The file that aardvark-dns kept locked. It has its process id.
-fn lock_file(folder: &Folder) -> PathBuf {
-    folder.path().join("server.lock")
+fn lock_file(directory: &Directory) -> PathBuf {
+    directory.path().join("server.lock")
 }
 
-fn processes(folder: &Folder) -> Result<Vec<RunningProcess>, KernelError> {
-    let networks = folder.networks();
+fn processes(directory: &Directory) -> Result<Vec<RunningProcess>, KernelError> {
+    let networks = directory.networks();
     find_by_arguments(&["--config", &networks.to_string_lossy()])
         .map_err(|error| KernelError::io("look for aardvark-dns", &error))
 }
 
 /// Whether aardvark-dns is running.
-pub(crate) fn is_aardvark_running(folder: &Folder) -> Result<bool, KernelError> {
-    Ok(lock_file(folder).exists() && !processes(folder)?.is_empty())
+pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelError> {
+    Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
 /// Writes a network's containers on other hosts to the network's file if aardvark-dns is running, because it reads them there. Otherwise
 /// removes those that `overlay-agent` of 1d1cf5d has written.
-pub(crate) fn copy_remote_for_aardvark(folder: &Folder, network: &str) -> Result<(), KernelError> {
-    let lines = if is_aardvark_running(folder)? { folder.remote_lines(network) } else { String::new() };
+pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
+    let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();
-    if folder.read(network)?.is_none_or(|network| network.file.remote == lines) {
+    if directory.read(network)?.is_none_or(|network| network.file.remote == lines) {
         return Ok(());
     }
-    let folder = Folder::lock()?;
-    let Some(mut content) = folder.read(network)? else { return Ok(()) };
+    let directory = Directory::lock()?;
+    let Some(mut content) = directory.read(network)? else { return Ok(()) };
     content.file.remote = lines;
-    folder.write(network, &content)?;
-    reload_aardvark(&folder)
+    directory.write(network, &content)?;
+    reload_aardvark(&directory)
 }
 
 /// Makes aardvark-dns read its files again.
-pub(crate) fn reload_aardvark(folder: &Folder) -> Result<(), KernelError> {
-    if !lock_file(folder).exists() {
+pub(crate) fn reload_aardvark(directory: &Directory) -> Result<(), KernelError> {
+    if !lock_file(directory).exists() {
         return Ok(());
     }
     let failed = |error| KernelError::io("send SIGHUP to aardvark-dns", &error);
-    processes(folder)?.iter().try_for_each(|process| process.signal(Signal::SIGHUP)).map_err(failed)
+    processes(directory)?.iter().try_for_each(|process| process.signal(Signal::SIGHUP)).map_err(failed)
 }
 
 /// Ends aardvark-dns and removes its files.
-pub(crate) fn stop_aardvark(folder: &Folder) -> Result<(), KernelError> {
-    let lock = lock_file(folder);
+pub(crate) fn stop_aardvark(directory: &Directory) -> Result<(), KernelError> {
+    let lock = lock_file(directory);
     if !lock.exists() {
         return Ok(());
     }
     let failed = |error| KernelError::io("stop aardvark-dns", &error);
-    processes(folder)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
-    remove(&folder.networks().join(AARDVARK_PID_FILE))?;
+    processes(directory)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
+    remove(&directory.networks().join(AARDVARK_PID_FILE))?;
     // Removed last: if this process is killed before, the next one ends aardvark-dns.
     remove(&lock)
 }
 
-impl Folder {
+impl Directory {
     /// Takes over the files with the containers on other hosts, of which 1d1cf5d had one for each network.
     ///
     /// # Errors
@@ -92,18 +92,18 @@ impl Folder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::in_new_folder;
+    use crate::directory::in_new_directory;
 
     #[test]
     fn files_of_1d1cf5d_are_taken_over() {
-        in_new_folder(|folder| {
-            folder.take_over_remote().unwrap();
-            let old = folder.path().join("remote");
+        in_new_directory(|directory| {
+            directory.take_over_remote().unwrap();
+            let old = directory.path().join("remote");
             fs::create_dir_all(&old).unwrap();
             let text = "@192.0.2.2/one 10.1.2.2  a,b\n@fd00:2::3/two  fd00::2 c\n";
             fs::write(old.join("web"), text).unwrap();
-            folder.take_over_remote().unwrap();
-            assert_eq!((folder.remote_lines("web").as_str(), old.exists()), (text, false));
+            directory.take_over_remote().unwrap();
+            assert_eq!((directory.remote_lines("web").as_str(), old.exists()), (text, false));
         });
     }
 }

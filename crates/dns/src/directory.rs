@@ -12,7 +12,7 @@ use system::lock::lock_dns;
 use crate::network_file::NetworkFile;
 use crate::sandbox_file::SandboxFile;
 
-/// The folder with all files of this crate.
+/// The directory with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
 /// The end of the file name of an internal network. Questions of containers that are only in such networks are not forwarded.
 const INTERNAL: &str = "%int";
@@ -21,9 +21,9 @@ pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
 /// If the name of a network is longer, its file is named by a hash, because Linux limits file names to 255 bytes.
 const MAX_NAME: usize = 200;
 
-/// The folder `/run/cnm-dns`. To change it, a process must have the lock.
+/// The directory `/run/cnm-dns`. To change it, a process must have the lock.
 #[derive(Debug)]
-pub struct Folder {
+pub struct Directory {
     root: PathBuf,
     _lock: Option<File>,
 }
@@ -41,8 +41,8 @@ pub(crate) fn file_name(network: &str) -> String {
     if network.len() <= MAX_NAME { network.to_owned() } else { OwnerTag::network_hash(network) }
 }
 
-impl Folder {
-    /// Locks the folder.
+impl Directory {
+    /// Locks the directory.
     ///
     /// # Errors
     /// If another process has the lock for more than 30 seconds.
@@ -50,13 +50,13 @@ impl Folder {
         Ok(Self { _lock: Some(lock_dns()?), ..Self::unlocked() })
     }
 
-    /// Opens the folder for reading. That needs no lock, because files are replaced atomically.
+    /// Opens the directory for reading. That needs no lock, because files are replaced atomically.
     #[must_use]
     pub fn unlocked() -> Self {
         Self { root: ROOT.into(), _lock: None }
     }
 
-    /// The folder itself. The resolver holds a lock on it as long as it runs.
+    /// The directory itself. The resolver holds a lock on it as long as it runs.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.root
@@ -74,23 +74,23 @@ impl Folder {
         self.root.join("resolver.log")
     }
 
-    /// The folder with a file for each network.
+    /// The directory with a file for each network.
     #[must_use]
     pub fn networks(&self) -> PathBuf {
         self.root.join("networks")
     }
 
-    /// The folder with a file for each attachment whose sandbox asks the resolver.
+    /// The directory with a file for each attachment whose sandbox asks the resolver.
     fn sandboxes(&self) -> PathBuf {
         self.root.join("sandboxes")
     }
 
-    /// The folder with the containers on other hosts. It has a folder for each overlay, with a file for each host.
+    /// The directory with the containers on other hosts. It has a directory for each overlay, with a file for each host.
     pub(crate) fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
-    /// The folder with a network's containers on other hosts. `name` is the file name of the network.
+    /// The directory with a network's containers on other hosts. `name` is the file name of the network.
     #[must_use]
     pub fn hosts_of(&self, name: &str) -> PathBuf {
         self.hosts().join(name)
@@ -105,7 +105,7 @@ impl Folder {
     /// The file names of all networks with containers on this host, without the end that marks an internal one.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
         let name = |file: String| file.strip_suffix(INTERNAL).map(str::to_owned).unwrap_or(file);
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
@@ -114,7 +114,7 @@ impl Folder {
     /// The attachments whose sandboxes ask the resolver.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
     }
@@ -166,7 +166,7 @@ impl Folder {
         remove(&self.temporary())
     }
 
-    /// The path of a new file until it is complete. It is in none of the folders that other processes read.
+    /// The path of a new file until it is complete. It is in none of the directories that other processes read.
     fn temporary(&self) -> PathBuf {
         self.root.join("new")
     }
@@ -197,7 +197,7 @@ impl Folder {
         replace(&path, &self.root.join("new-host"), text)
     }
 
-    /// Creates the folders. Only root can open their files, because every process that can open a file can lock it.
+    /// Creates the directories. Only root can open their files, because every process that can open a file can lock it.
     ///
     /// # Errors
     /// If one cannot be created.
@@ -227,7 +227,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), KernelError> {
     remove_with(|path| fs::remove_file(path), path)
 }
 
-/// Deletes a file or folder by a function of [`fs`]. It is no error if it does not exist.
+/// Deletes a file or directory by a function of [`fs`]. It is no error if it does not exist.
 pub(crate) fn remove_with(delete: fn(&Path) -> io::Result<()>, path: &Path) -> Result<(), KernelError> {
     match delete(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -241,11 +241,11 @@ pub(crate) fn list(path: &Path) -> Result<Vec<String>, KernelError> {
     file_names(path).map_err(|error| KernelError::io(format!("list {}", path.display()), &error))
 }
 
-/// Runs a test in a folder that does not exist yet.
+/// Runs a test in a directory that does not exist yet.
 #[cfg(test)]
-pub(crate) fn in_new_folder(test: impl FnOnce(&Folder)) {
+pub(crate) fn in_new_directory(test: impl FnOnce(&Directory)) {
     let root = tempfile::tempdir().unwrap();
-    test(&Folder { root: root.path().join("new"), _lock: None });
+    test(&Directory { root: root.path().join("new"), _lock: None });
 }
 
 #[cfg(test)]
@@ -271,16 +271,16 @@ mod tests {
 
     #[test]
     fn a_network_still_has_one_file_after_it_becomes_internal() {
-        in_new_folder(|folder| {
-            assert_eq!(folder.read("web"), Ok(None));
+        in_new_directory(|directory| {
+            assert_eq!(directory.read("web"), Ok(None));
             for (internal, name) in [(false, "web"), (true, "web%int"), (false, "web")] {
                 let network = network("one", internal);
-                folder.write("web", &network).unwrap();
-                assert_eq!(folder.read("web"), Ok(Some(network)));
-                assert_eq!(list(&folder.networks()), Ok(vec![name.to_owned()]));
+                directory.write("web", &network).unwrap();
+                assert_eq!(directory.read("web"), Ok(Some(network)));
+                assert_eq!(list(&directory.networks()), Ok(vec![name.to_owned()]));
             }
-            folder.write("web", &Network { file: NetworkFile::default(), internal: false }).unwrap();
-            assert_eq!(folder.list_networks(), Ok(Vec::new()));
+            directory.write("web", &Network { file: NetworkFile::default(), internal: false }).unwrap();
+            assert_eq!(directory.list_networks(), Ok(Vec::new()));
         });
     }
 
