@@ -4,8 +4,8 @@
 //! is no IPAM, no firewall and no result. So the difference between a plugin's time and this one is the plugin's own
 //! work.
 //!
-//! Besides the variables of CNI it reads `MINIMUM_LINK` (the name of the host's end), `MINIMUM_BRIDGE` or `MINIMUM_PARENT`,
-//! and `MINIMUM_ADDRESSES` (`address/prefix>gateway`, separated by commas).
+//! Besides the variables of CNI it reads `MINIMUM_LINK` (the name of the host's end), `MINIMUM_BRIDGE` or
+//! `MINIMUM_PARENT`, and `MINIMUM_ADDRESSES` (`address/prefix>gateway`, separated by commas).
 
 use std::fs::File;
 use std::io::Write;

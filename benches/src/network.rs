@@ -1,5 +1,5 @@
-//! The networks that are measured, and their configurations. They are the same for ours and the reference plugins, except the firewall
-//! backend, which Debian's reference plugins do not support in `bridge` and `portmap`.
+//! The networks that are measured, and their configurations. They are the same for ours and the reference plugins,
+//! except the firewall backend, which Debian's reference plugins do not support in `bridge` and `portmap`.
 
 use serde_json::{Value, json};
 

@@ -15,12 +15,14 @@ use serde_json::{Map, Value, json};
 
 use crate::template::{LABEL, go_time};
 
-/// Docker's word for the scope of networks on several hosts. Those of cnm do not need Swarm, so `cnm ls` says "cluster".
+/// Docker's word for the scope of networks on several hosts. Those of cnm do not need Swarm, so `cnm ls` says
+/// "cluster".
 fn scope_of_docker(network: &NetworkConfig) -> &'static str {
     if scope(network) == "cluster" { "swarm" } else { "local" }
 }
 
-/// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown without root.
+/// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown
+/// without root.
 pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, truncate: bool) -> Value {
     let metadata = &network.metadata;
     let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -40,8 +42,8 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, truncat
     })
 }
 
-/// The JSON of `docker network inspect` for a network, with its endpoints and its CNI configuration. `endpoints` is unknown without
-/// root.
+/// The JSON of `docker network inspect` for a network, with its endpoints and its CNI configuration. `endpoints` is
+/// unknown without root.
 pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -74,8 +76,8 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
     })
 }
 
-/// The addresses for containers, if they are only a host subnet: `10.7.0.128/25`, or `10.7.0.20-10.7.0.99`. `start` and `end` are the
-/// first and the last range of the subnet.
+/// The addresses for containers, if they are only a host subnet: `10.7.0.128/25`, or `10.7.0.20-10.7.0.99`. `start` and
+/// `end` are the first and the last range of the subnet.
 fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
     let address = |range: &Node<'_>, key: &str| range.text(key).ok().flatten()?.parse::<IpAddr>().ok();
     let (first, last) = (address(start, "rangeStart"), address(end, "rangeEnd"));

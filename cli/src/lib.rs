@@ -122,7 +122,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     }
 }
 
-/// Checks that the user is root, and blocks signals: Ctrl-C ends only the running plugin. `cnm` then undoes what was done.
+/// Checks that the user is root, and blocks signals: Ctrl-C ends only the running plugin. `cnm` then undoes what was
+/// done.
 fn prepare_change() -> Result<(), Error> {
     require_root()?;
     system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))

@@ -11,7 +11,8 @@ pub(crate) struct Output {
     pub(crate) text: String,
     /// Printed instead of the text with `--json`.
     pub(crate) json: Value,
-    /// What has failed, if a command with several arguments has continued after a failure. Printed on stderr after the text.
+    /// What has failed, if a command with several arguments has continued after a failure. Printed on stderr after the
+    /// text.
     pub(crate) errors: Vec<Error>,
 }
 
@@ -70,7 +71,8 @@ impl Style {
         self.columns(&headings.map(str::to_owned), rows)
     }
 
-    /// Like [`Style::table`], for a number of columns that is not known before. Rows may have fewer cells than the headings.
+    /// Like [`Style::table`], for a number of columns that is not known before. Rows may have fewer cells than the
+    /// headings.
     pub(crate) fn columns(self, headings: &[String], rows: &[impl AsRef<[String]>]) -> String {
         let mut widths: Vec<usize> = headings.iter().map(|heading| width(heading)).collect();
         for row in rows {
@@ -128,7 +130,8 @@ fn width(text: &str) -> usize {
 
 /// Replaces control characters except newlines and tabs by escape sequences such as `\u{1b}`.
 ///
-/// Errors of plugins can contain names that a container has chosen, and a terminal would execute control characters in them.
+/// Errors of plugins can contain names that a container has chosen, and a terminal would execute control characters in
+/// them.
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character.to_string(),

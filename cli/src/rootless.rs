@@ -1,7 +1,7 @@
 //! Rootless podman: it has its own network, mount and user namespace, in which it executes drivers.
 //!
-//! Outside of these namespaces, `cnm` of the same user reads the user's networks. To reach their containers, it executes itself in the
-//! namespaces.
+//! Outside of these namespaces, `cnm` of the same user reads the user's networks. To reach their containers, it
+//! executes itself in the namespaces.
 
 use std::env;
 
@@ -13,7 +13,8 @@ use system::process::{is_root, replace_process};
 
 use crate::arguments::NetworkCommand;
 
-/// If the command is about containers in networks of rootless podman, executes it in podman's namespaces. Otherwise it returns.
+/// If the command is about containers in networks of rootless podman, executes it in podman's namespaces. Otherwise it
+/// returns.
 ///
 /// # Errors
 /// If podman cannot be executed.

@@ -78,8 +78,8 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     }
 }
 
-/// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, `cnm overlay` shows the reason. ADD gets no response, so it
-/// uses what the agent has saved.
+/// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, `cnm overlay` shows the reason. ADD gets no response, so
+/// it uses what the agent has saved.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// How long after its start the agent keeps what its previous process wrote about a host that has sent no heartbeat yet.
-/// The host may still run, and only be unable to reach a seed.
+/// How long after its start the agent keeps what its previous process wrote about a host that has sent no heartbeat
+/// yet. The host may still run, and only be unable to reach a seed.
 pub(crate) const STALE_TIME: Duration = Duration::from_secs(60);
 
 /// Seconds since 1970. In tests, tokio's clock is ahead of the real one.

@@ -1,8 +1,8 @@
 //! Container DNS across hosts: exchanges names between the DNS servers of all hosts.
 //!
-//! The plugin `dnsname` writes the names of this host's containers to files of the DNS server. The agent sends them to the
-//! other hosts, and writes the names that it receives to separate files. A container that is connected without `dnsname` has
-//! only the id and name in the alias of its link.
+//! The plugin `dnsname` writes the names of this host's containers to files of the DNS server. The agent sends them to
+//! the other hosts, and writes the names that it receives to separate files. A container that is connected without
+//! `dnsname` has only the id and name in the alias of its link.
 
 use std::io;
 use std::net::IpAddr;

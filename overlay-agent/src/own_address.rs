@@ -16,7 +16,8 @@ const MAX_UPLINK_ATTEMPTS: usize = 32;
 /// Finds the address of this host: the configured one, or that from which it reaches the first seed.
 ///
 /// # Errors
-/// If the host does not have it yet. At boot, an agent often starts before the network, a VPN or a DHCP client is ready.
+/// If the host does not have it yet. At boot, an agent often starts before the network, a VPN or a DHCP client is
+/// ready.
 pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
     if let Some(address) = config.address {
         // This also fails during duplicate address detection (IPv6).
@@ -34,7 +35,8 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
         .context("this host has no route to the seeds: add one, or write `address = \"…\"` to the configuration")
 }
 
-/// The address of this host, if it is not the `current` one any more: a VPN has come up, or DHCP has assigned another one.
+/// The address of this host, if it is not the `current` one any more: a VPN has come up, or DHCP has assigned another
+/// one.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
     let is_resolving = seeds.is_empty() && !config.seeds.is_empty();
     if config.address.is_some() || is_resolving {
@@ -46,7 +48,8 @@ pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr
     if is_used { None } else { source_address(seeds) }
 }
 
-/// The source address of packets to the first seed that has a route, or else to other networks with the address family of a seed.
+/// The source address of packets to the first seed that has a route, or else to other networks with the address family
+/// of a seed.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     let outside =
         OUTSIDE.into_iter().filter(|to| seeds.is_empty() || seeds.iter().any(|seed| seed.is_ipv4() == to.is_ipv4()));

@@ -1,7 +1,8 @@
 //! Finds the hosts to which packets of an overlay are too large, or do not arrive at all.
 //!
-//! A router on the way drops or fragments large packets. Small ones still arrive, so without this check it looks like a problem of the
-//! application. And heartbeats of a host may arrive although its tunnel address is wrong, or a firewall drops VXLAN packets.
+//! A router on the way drops or fragments large packets. Small ones still arrive, so without this check it looks like a
+//! problem of the application. And heartbeats of a host may arrive although its tunnel address is wrong, or a firewall
+//! drops VXLAN packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,7 +34,8 @@ struct Path {
     vtep: IpAddr,
     /// Size of the largest packets in bytes, with all headers.
     size: usize,
-    /// The other host's address in the overlay, and the index of this host's bridge. `None` if the hosts cannot ping each other there.
+    /// The other host's address in the overlay, and the index of this host's bridge. `None` if the hosts cannot ping
+    /// each other there.
     gateway: Option<(IpAddr, u32)>,
 }
 

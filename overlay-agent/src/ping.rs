@@ -45,11 +45,11 @@ sockopt_impl!(
     libc::c_int
 );
 
-/// Sends ICMP echo requests to a host until it answers, and returns the round trip time. `None` if it does not answer within
-/// `timeout`.
+/// Sends ICMP echo requests to a host until it answers, and returns the round trip time. `None` if it does not answer
+/// within `timeout`.
 ///
-/// The kernel repeats a lost ARP request only after a second. So with a shorter `timeout`, a host that is not in the ARP table
-/// may seem to be down.
+/// The kernel repeats a lost ARP request only after a second. So with a shorter `timeout`, a host that is not in the
+/// ARP table may seem to be down.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
@@ -74,7 +74,8 @@ pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Du
     Ok(time::timeout(timeout, exchange).await.ok())
 }
 
-/// Whether a host answers within `timeout`, at its own address or through the tunnels: the first one may have changed, or be behind NAT.
+/// Whether a host answers within `timeout`, at its own address or through the tunnels: the first one may have changed,
+/// or be behind NAT.
 ///
 /// Without the capability `CAP_NET_RAW`, it does not.
 pub(crate) async fn answers(address: IpAddr, tunnel: Option<IpAddr>, timeout: Duration) -> bool {
@@ -87,7 +88,8 @@ async fn answers_at(address: Option<IpAddr>, timeout: Duration) -> bool {
     matches!(round_trip(address, timeout).await, Ok(Some(_)))
 }
 
-/// Whether an address answers in an overlay. `bridge` is the index of its bridge: two overlays may have the same subnet.
+/// Whether an address answers in an overlay. `bridge` is the index of its bridge: two overlays may have the same
+/// subnet.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`, or if the bridge was deleted.
@@ -97,7 +99,8 @@ pub(crate) async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Resu
     Ok(socket.connect(SocketAddr::new(address, 0)).await.is_ok() && answers_size(&socket, address, 0).await)
 }
 
-/// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at all.
+/// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at
+/// all.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
@@ -169,7 +172,8 @@ async fn answers_size(socket: &UdpSocket, host: IpAddr, size: usize) -> bool {
     false
 }
 
-/// Whether a packet is the answer to an echo request of `length` bytes. Answers to previous requests have another length.
+/// Whether a packet is the answer to an echo request of `length` bytes. Answers to previous requests have another
+/// length.
 fn is_answer(packet: &[u8], host: IpAddr, length: usize) -> bool {
     /// `ICMP_ECHOREPLY`.
     const REPLY4: u8 = 0;

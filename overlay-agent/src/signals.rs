@@ -1,4 +1,5 @@
-//! The signals that the agent handles. They are handled before anything else starts, because SIGHUP would end the process otherwise.
+//! The signals that the agent handles. They are handled before anything else starts, because SIGHUP would end the
+//! process otherwise.
 
 use std::io;
 

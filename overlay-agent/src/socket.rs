@@ -43,7 +43,8 @@ impl PendingRequest {
 pub struct Server {
     requests: mpsc::Receiver<PendingRequest>,
     client: Client,
-    /// Locked while this process lives, because two agents on one host would overwrite each other's entries in the kernel.
+    /// Locked while this process lives, because two agents on one host would overwrite each other's entries in the
+    /// kernel.
     _lock: File,
 }
 

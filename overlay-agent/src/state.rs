@@ -1,8 +1,8 @@
 //! The files in which the agent saves what must survive a restart.
 //!
 //! The agent works without them. A file that it cannot write to the state directory is written to a fallback directory
-//! in `/run`, which the systemd unit of every release may write. It stays there only until the state directory has it, so
-//! a file in the fallback directory is always the newer one.
+//! in `/run`, which the systemd unit of every release may write. It stays there only until the state directory has it,
+//! so a file in the fallback directory is always the newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -81,8 +81,8 @@ impl StateFile {
 }
 
 impl StateDirectory {
-    /// Reads what the previous process has saved. If that has left no id, it chooses one for the host with this name and
-    /// address.
+    /// Reads what the previous process has saved. If that has left no id, it chooses one for the host with this name
+    /// and address.
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id);
@@ -250,8 +250,8 @@ impl StateDirectory {
     }
 }
 
-/// An id that is the same after a reboot without being saved. Copies of a virtual machine may have the same machine id and
-/// name, and hosts behind NAT the same address, so it is made from all three.
+/// An id that is the same after a reboot without being saved. Copies of a virtual machine may have the same machine id
+/// and name, and hosts behind NAT the same address, so it is made from all three.
 fn derive_id(name: &str, address: IpAddr) -> HostId {
     let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let hash: [u8; 32] = Sha256::digest(format!("cnm host id, {}, {name}, {address}", machine.trim())).into();

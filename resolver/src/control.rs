@@ -63,7 +63,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             sleep(PAUSE).await;
             continue;
         };
-        // One after the other: a request may change the sockets of another one. The plugin tells the user if it gets no answer.
+        // One after the other: a request may change the sockets of another one. The plugin tells the user if it gets no
+        // answer.
         let _ = timeout(REQUEST_LIMIT, answer(stream, &sandboxes)).await;
     }
     let _ = fs::remove_file(log);

@@ -15,8 +15,8 @@ const LIMIT: Duration = Duration::from_secs(2);
 /// The longest answer by UDP, in bytes.
 const LONGEST: usize = 4096;
 
-/// Sends a question to the servers, one after the other, until one knows an answer. If no one answers, each is asked once more, because
-/// packets get lost.
+/// Sends a question to the servers, one after the other, until one knows an answer. If no one answers, each is asked
+/// once more, because packets get lost.
 pub(crate) async fn by_udp(question: &[u8], servers: &[SocketAddr]) -> Option<Vec<u8>> {
     let mut failure = None;
     for server in servers.iter().chain(servers) {

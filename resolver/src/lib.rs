@@ -1,7 +1,7 @@
 //! The program `cnm-resolver`: containers ask it for names at 127.0.0.11, as in Docker.
 //!
-//! One process on the host answers in all sandboxes. It has sockets in their network namespaces, so it works in every kind of network,
-//! and no firewall of the host is in between.
+//! One process on the host answers in all sandboxes. It has sockets in their network namespaces, so it works in every
+//! kind of network, and no firewall of the host is in between.
 //!
 //! | module | contents |
 //! |---|---|
@@ -70,7 +70,8 @@ fn println_or_ignore(line: &str) {
 
 fn run() -> io::Result<()> {
     let mut descriptors = system::process::take_inherited_descriptors();
-    // Each sandbox needs four sockets, and the usual limit is 1,024 files. Root can raise it; root of a user namespace only up to the hard limit.
+    // Each sandbox needs four sockets, and the usual limit is 1,024 files. Root can raise it; root of a user namespace
+    // only up to the hard limit.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, most, most))?;
@@ -79,13 +80,13 @@ fn run() -> io::Result<()> {
     directory.create()?;
     descriptors.extend(upgrade::replace_22bfaad(&directory)?);
     let mut inherited = Inherited::new(descriptors);
-    let directory = inherited.lock.take().map_or_else(|| File::open(directory.path()), Ok)?;
-    if !lock(&directory) {
+    let lock_file = inherited.lock.take().map_or_else(|| File::open(directory.path()), Ok)?;
+    if !lock(&lock_file) {
         return Ok(());
     }
 
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
-    LocalSet::new().block_on(&runtime, control::serve(directory, &directory, inherited))
+    LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
 }
 
 /// Prevents that two resolvers run. Returns `false` if there is another one.

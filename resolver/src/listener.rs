@@ -21,8 +21,8 @@ use crate::upgrade::Inherited;
 
 /// The longest question that is accepted by UDP, in bytes.
 const LONGEST: usize = 4096;
-/// The questions of one sandbox that may be forwarded at the same time. More are refused, so that one container cannot prevent that
-/// others get answers. Docker has the same number for each container.
+/// The questions of one sandbox that may be forwarded at the same time. More are refused, so that one container cannot
+/// prevent that others get answers. Docker has the same number for each container.
 const FORWARDED: usize = 1024;
 /// The TCP connections of one sandbox at the same time.
 const CONNECTIONS: usize = 100;

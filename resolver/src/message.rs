@@ -54,7 +54,8 @@ pub(crate) fn reply(message: &[u8], networks: &[Rc<Network>], longest: usize) ->
     answer(&packet, question, records, longest).map_or(Reply::Nothing, Reply::Answer)
 }
 
-/// The records for a name. `None` if no container has it. A container without an address of the wanted family has no records.
+/// The records for a name. `None` if no container has it. A container without an address of the wanted family has no
+/// records.
 fn records<'a>(name: &str, question: &Question<'a>, networks: &[Rc<Network>]) -> Option<Vec<RData<'a>>> {
     if let Some(address) = reverse_address(name) {
         let name = networks.iter().find_map(|network| network.name_of(address))?;

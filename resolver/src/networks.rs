@@ -127,7 +127,8 @@ impl Networks {
         if let Some((_, network)) = known.get(name).filter(|(known, _)| *known == (file, remote)) {
             return Some(Rc::clone(network));
         }
-        // If the directory has just changed, the next change may not be visible, so it is read again for the next question.
+        // If the directory has just changed, the next change may not be visible, so it is read again for the next
+        // question.
         let is_settled = remote.is_none_or(|(_, time)| time.elapsed().is_ok_and(|age| age > TIME_STAMP));
         let text = fs::read_to_string(path).ok()? + &self.directory.remote_lines(name);
         let network = Rc::new(Network::new(name, &NetworkFile::parse(&text), internal));
@@ -142,8 +143,8 @@ impl Networks {
         names.iter().filter_map(|name| self.get(name)).collect()
     }
 
-    /// The DNS servers for other names than those of containers: those of the first network that has some, or those of the host. None if
-    /// all networks are internal.
+    /// The DNS servers for other names than those of containers: those of the first network that has some, or those of
+    /// the host. None if all networks are internal.
     pub(crate) fn servers(&self, networks: &[Rc<Network>]) -> Vec<SocketAddr> {
         let mut outside = networks.iter().filter(|network| !network.internal).peekable();
         if outside.peek().is_none() {

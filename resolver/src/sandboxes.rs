@@ -21,12 +21,12 @@ use crate::upgrade::Inherited;
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
-/// The port of the sockets in a sandbox. A DNS server in the container can use port 53 of all addresses, and no program uses this one: IANA
-/// has reserved it.
+/// The port of the sockets in a sandbox. A DNS server in the container can use port 53 of all addresses, and no program
+/// uses this one: IANA has reserved it.
 const PORT: u16 = 253;
 
-/// How often a sandbox without a process is seen until it is closed. A runtime may need some time between creating the network namespace
-/// and starting the container.
+/// How often a sandbox without a process is seen until it is closed. A runtime may need some time between creating the
+/// network namespace and starting the container.
 const ABANDONED: u32 = 6;
 
 /// All sockets.
@@ -185,7 +185,8 @@ impl Sandboxes {
         if complete { Ok(()) } else { Err(format!("the firewall rule for DNS questions is missing in {}", file.path)) }
     }
 
-    /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as the resolver.
+    /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as
+    /// the resolver.
     pub(crate) fn close_deleted(&mut self) {
         self.open.retain(|_, open| !open.is_visible || open.file.is_at(&open.file.path));
     }
@@ -228,8 +229,8 @@ impl OpenSandbox {
     }
 }
 
-/// A path by which the network namespace of a sandbox can be opened: its own, the same in the mount namespace of `peer`, or that of a
-/// process in it.
+/// A path by which the network namespace of a sandbox can be opened: its own, the same in the mount namespace of
+/// `peer`, or that of a process in it.
 fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
     let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));
@@ -239,7 +240,8 @@ fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     })
 }
 
-/// Opens the sockets in the network namespace of this thread. Also returns whether questions to `addresses` are redirected to them.
+/// Opens the sockets in the network namespace of this thread. Also returns whether questions to `addresses` are
+/// redirected to them.
 fn open_sockets(addresses: &BTreeSet<IpAddr>, inherited: &mut Inherited) -> io::Result<(Vec<Sockets>, bool)> {
     let has_inherited = inherited.has_socket_at(RESOLVER.into());
     if !has_inherited && has_other_resolver() {
@@ -274,7 +276,8 @@ fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, String> {
 fn redirect(path: &str, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
     let changed = in_sandbox(path, || DnsRedirection::set(addresses, PORT))?;
     let socket = changed.map_err(|error| error.to_string())?;
-    // After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for that.
+    // After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for
+    // that.
     std::thread::spawn(move || drop(socket));
     Ok(())
 }

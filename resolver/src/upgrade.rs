@@ -19,7 +19,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The version of the resolver of 22bfaad. It does not take over sockets, and they would have its ports.
 pub(crate) const VERSION_WITHOUT_HANDOVER: &str = "cnm-resolver 0.1.0:";
 
-/// The open files of the previous resolver. Sockets are listed by the inode of their network namespace and their address.
+/// The open files of the previous resolver. Sockets are listed by the inode of their network namespace and their
+/// address.
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
     /// The directory whose lock it has held.
@@ -67,7 +68,8 @@ impl Inherited {
         self.udp.remove(&key).zip(self.tcp.remove(&key))
     }
 
-    /// The inode of the calling thread's network namespace. `None` if there are no sockets, which saves an ADD the time.
+    /// The inode of the calling thread's network namespace. `None` if there are no sockets, which saves an ADD the
+    /// time.
     fn current_netns(&self) -> Option<u64> {
         self.udp.keys().next()?;
         fs::metadata("/proc/thread-self/ns/net").ok().map(|metadata| metadata.ino())

@@ -139,8 +139,8 @@ impl Namespace {
         Ok(answer)
     }
 
-    /// Checks that a DNS server answers with exactly these addresses within 30 seconds. None means that the name does not
-    /// exist.
+    /// Checks that a DNS server answers with exactly these addresses within 30 seconds. None means that the name does
+    /// not exist.
     ///
     /// # Panics
     /// If it does not.

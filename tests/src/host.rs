@@ -377,8 +377,9 @@ impl Deref for Host {
 }
 
 impl Drop for Host {
-    /// Fails the test if a process is left: it would keep the namespaces alive. A DNS server may be left, because it runs until the
-    /// last container is disconnected, and the process with the DHCP leases, because it notices a little later that it has none.
+    /// Fails the test if a process is left: it would keep the namespaces alive. A DNS server may be left, because it
+    /// runs until the last container is disconnected, and the process with the DHCP leases, because it notices a little
+    /// later that it has none.
     fn drop(&mut self) {
         let mut left = self.processes();
         for (pid, _) in &left {

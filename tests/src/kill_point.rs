@@ -32,7 +32,8 @@ const WITHOUT_EFFECT: &[&str] = &[
     "statx",
     "uname",
 ];
-/// System calls that wait for an answer. The kernel answers immediately, but another process may still be changing something.
+/// System calls that wait for an answer. The kernel answers immediately, but another process may still be changing
+/// something.
 const WAITING: &[&str] = &["poll", "read", "readv", "recvfrom", "recvmsg"];
 /// System calls that start or contact another process.
 const WITH_OTHERS: &[&str] = &["clone", "clone3", "connect", "fork", "vfork"];
@@ -66,7 +67,8 @@ impl SystemCalls {
         let mut count = BTreeMap::new();
         for line in text.lines() {
             let name: String = line.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
-            // The kernel restarts a write to a sysctl of IPv6 as long as another process changes network configuration (RTNL mutex).
+            // The kernel restarts a write to a sysctl of IPv6 as long as another process changes network configuration
+            // (RTNL mutex).
             let is_restarted = line.contains(" = ? ERESTART");
             // `execve` starts the plugin. Lines without a parenthesis are about signals and the end.
             if !name.is_empty() && line[name.len()..].starts_with('(') && name != "execve" && !is_restarted {

@@ -187,7 +187,8 @@ impl KillTest {
                 survived.push(point);
             }
         }
-        // The counted run may have made more system calls than the others, e.g. to rebuild a cache, or because nothing is left to change.
+        // The counted run may have made more system calls than the others, e.g. to rebuild a cache, or because nothing
+        // is left to change.
         let killed = points.len() - survived.len();
         assert!(
             killed >= least && survived.len() <= (points.len() / 4).max(1),
@@ -242,8 +243,8 @@ impl KillTest {
         self.host.gc(&self.conf).succeeds_silently();
     }
 
-    /// Compares the state of the host with that before the test. Repeats it for up to 30 seconds, because the kernel completes
-    /// some changes after the plugin has ended.
+    /// Compares the state of the host with that before the test. Repeats it for up to 30 seconds, because the kernel
+    /// completes some changes after the plugin has ended.
     ///
     /// # Errors
     /// With the differences.

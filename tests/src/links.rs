@@ -88,8 +88,8 @@ impl Namespace {
         self.find_link(name).unwrap_or_else(|| panic!("{} has no link {name}", self.label()))
     }
 
-    /// Waits until the kernel has noticed that a link has a carrier. Before that, it drops packets, does not use the link's routes,
-    /// and a bridge port does not forward.
+    /// Waits until the kernel has noticed that a link has a carrier. Before that, it drops packets, does not use the
+    /// link's routes, and a bridge port does not forward.
     ///
     /// # Panics
     /// If the link does not exist, or has no carrier.

@@ -10,8 +10,8 @@ use crate::Plugins;
 use crate::mounts::{FOLDERS, mount_new};
 use crate::plugins::target_folder;
 
-/// Folders of the machine that are visible under the same path in the new root folder. [`Host`](crate::Host) mounts what
-/// must not be shared.
+/// Folders of the machine that are visible under the same path in the new root folder. [`Host`](crate::Host) mounts
+/// what must not be shared.
 const SHARED: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// A folder that becomes the root folder of hosts. They cannot change it: what they write is deleted with them.
@@ -41,8 +41,8 @@ impl Root {
         Self::debian("13")
     }
 
-    /// The root folder of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with podman 5 or newer. By
-    /// default, it is Debian 13.
+    /// The root folder of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with podman 5 or
+    /// newer. By default, it is Debian 13.
     ///
     /// # Panics
     /// If it was not created.
@@ -52,8 +52,8 @@ impl Root {
         Self::debian(&env::var("CNM_PODMAN_DEBIAN").unwrap_or_else(|_| "13".to_owned()))
     }
 
-    /// The root folder of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker. By default, it is
-    /// Debian 13.
+    /// The root folder of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker. By
+    /// default, it is Debian 13.
     ///
     /// # Panics
     /// If it was not created.

@@ -20,8 +20,8 @@ use crate::{Namespace, Running};
 /// How long to wait for the answer to a connection that may be refused or dropped.
 const ANSWER: Duration = Duration::from_millis(1500);
 
-/// How long an address may need to answer. After 23 seconds or more, the kernel replaces a wrong neighbour entry by itself, and a
-/// test would not notice that an address was not announced.
+/// How long an address may need to answer. After 23 seconds or more, the kernel replaces a wrong neighbour entry by
+/// itself, and a test would not notice that an address was not announced.
 const REACHABLE: Duration = Duration::from_secs(20);
 
 /// A server for TCP and UDP, IPv4 and IPv6, which answers with the client's source address. It stops when it is
@@ -76,8 +76,8 @@ impl Namespace {
     #[track_caller]
     pub fn start_pings(&self, address: impl ToString, count: u32, pause: u32) -> Pings {
         let (address, interval) = (address.to_string(), format!("{}", f64::from(pause) / 1000.0));
-        // With `-w`, ping sends requests until it has `count` answers. Without it, an answer to the last request counts as lost if it
-        // arrives after two round trip times.
+        // With `-w`, ping sends requests until it has `count` answers. Without it, an answer to the last request counts
+        // as lost if it arrives after two round trip times.
         let arguments = ["-n", "-i", &interval, "-c", &count.to_string(), "-w", "50", &address];
         Pings { process: self.start("ping", &arguments), count }
     }
@@ -171,8 +171,8 @@ impl Namespace {
         });
     }
 
-    /// Asks an [`EchoServer`] at `target`, e.g. `("198.51.100.1", 8080)`, by TCP for the source address that it sees. `None` if
-    /// there is no connection.
+    /// Asks an [`EchoServer`] at `target`, e.g. `("198.51.100.1", 8080)`, by TCP for the source address that it sees.
+    /// `None` if there is no connection.
     #[must_use]
     pub fn query_tcp(&self, target: impl ToSocketAddrs) -> Option<IpAddr> {
         let target = first_address(target);

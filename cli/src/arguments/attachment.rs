@@ -35,16 +35,16 @@ pub(crate) struct AttachmentArguments {
     /// Name or ID of a container, or name or path of a network namespace
     #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
     pub(crate) sandbox: String,
-    /// Name of the interface in the container. Default: the first of eth0, eth1, … that does not exist. `disconnect` and `check` use
-    /// that of `connect`
+    /// Name of the interface in the container. Default: the first of eth0, eth1, … that does not exist. `disconnect`
+    /// and `check` use that of `connect`
     #[arg(short, long, value_name = "NAME")]
     pub(crate) ifname: Option<String>,
-    /// Arguments for the plugins: KEY=VALUE;KEY=VALUE. A plugin fails if it does not know one of them, unless IgnoreUnknown=1 is
-    /// among them. `disconnect` and `check` use those of `connect`
+    /// Arguments for the plugins: KEY=VALUE;KEY=VALUE. A plugin fails if it does not know one of them, unless
+    /// IgnoreUnknown=1 is among them. `disconnect` and `check` use those of `connect`
     #[arg(long, value_parser = parse_args)]
     pub(crate) args: Option<KeyValues>,
-    /// Settings such as published ports, as JSON. The network must allow each of them under "capabilities". `disconnect` and
-    /// `check` use those of `connect`
+    /// Settings such as published ports, as JSON. The network must allow each of them under "capabilities".
+    /// `disconnect` and `check` use those of `connect`
     #[arg(long = "cap", value_name = "JSON", value_parser = parse_capabilities)]
     pub(crate) capabilities: Option<Object>,
     /// Container ID for the plugins. Default: that of the container, or a hash of the path, like cnitool
@@ -69,7 +69,8 @@ pub(crate) struct ConnectArguments {
     /// Another name by which containers of the network find this one. Can be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) alias: Vec<String>,
-    /// Which network of the container is its gateway: the one with the highest number. Default: 0, and of equal ones the first
+    /// Which network of the container is its gateway: the one with the highest number. Default: 0, and of equal ones
+    /// the first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub(crate) gw_priority: Option<i32>,
     /// Option of the interface, see below. Can be repeated, or have commas between several
@@ -105,7 +106,8 @@ impl From<AttachmentArguments> for Selector {
 }
 
 impl AttachmentArguments {
-    /// Replaces missing options by the environment variables that cnitool reads. `variable` returns the value of a variable.
+    /// Replaces missing options by the environment variables that cnitool reads. `variable` returns the value of a
+    /// variable.
     pub(super) fn add_variables(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         if self.ifname.is_none() {

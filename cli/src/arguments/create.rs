@@ -113,8 +113,8 @@ pub(crate) struct CreateArguments {
     /// Option of the driver, see below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) options: Vec<(String, String)>,
-    /// Additional route for the containers. With unreachable, blackhole or prohibit as the gateway, they cannot send packets to the
-    /// subnet. Can be repeated
+    /// Additional route for the containers. With unreachable, blackhole or prohibit as the gateway, they cannot send
+    /// packets to the subnet. Can be repeated
     #[arg(long, value_name = "SUBNET,GATEWAY[,METRIC]", value_parser = parse_route)]
     pub(crate) route: Vec<Route>,
     /// Name of the bridge; for macvlan and ipvlan, of the parent interface
@@ -129,7 +129,8 @@ pub(crate) struct CreateArguments {
     /// Succeed without changes if the network exists
     #[arg(long)]
     pub(crate) ignore: bool,
-    /// default; dhcp: containers get addresses from the DHCP server of the LAN; none: they get no addresses; or another IPAM plugin
+    /// default; dhcp: containers get addresses from the DHCP server of the LAN; none: they get no addresses; or another
+    /// IPAM plugin
     #[arg(long, value_name = "DRIVER", default_value = "default", value_parser = parse_ipam_driver)]
     pub(crate) ipam_driver: String,
     /// Key of the IPAM plugin. The value is a text or JSON. Can be repeated

@@ -18,7 +18,8 @@ pub(crate) struct ListArguments {
     /// Print only the IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only networks with this property: driver, id, label, name, scope, type (custom, builtin), dangling or until. Can be repeated
+    /// Only networks with this property: driver, id, label, name, scope, type (custom, builtin), dangling or until. Can
+    /// be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     pub(crate) filter: Vec<Filter>,
     /// Print each network with a Go template

@@ -56,7 +56,8 @@ pub(crate) struct RepairArguments {
     /// Only print what is missing or different
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
-    /// Check no container, only make this host publish the ports of overlays with the option ingress, and forget those that podman has removed
+    /// Check no container, only make this host publish the ports of overlays with the option ingress, and forget those
+    /// that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,
 }

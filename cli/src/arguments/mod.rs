@@ -1,4 +1,5 @@
-//! The command line of `cnm`. clap parses it, and also creates the help texts, the shell completion and the manual pages.
+//! The command line of `cnm`. clap parses it, and also creates the help texts, the shell completion and the manual
+//! pages.
 
 mod attachment;
 mod candidates;
@@ -79,7 +80,8 @@ pub(crate) enum Command {
     Sandbox(SandboxCommand),
     /// Display the hosts and containers of overlay networks
     ///
-    /// The information is that of overlay-agent on this host. Problems with other hosts are listed at the end, for example a different MTU or key.
+    /// The information is that of overlay-agent on this host. Problems with other hosts are listed at the end, for
+    /// example a different MTU or key.
     Overlay,
     /// Print a script for a shell that completes the commands and options of cnm
     ///
@@ -92,7 +94,8 @@ pub(crate) enum Command {
     /// Switch daemons and running containers to the installed version
     ///
     /// Reloads systemd, replaces each running daemon whose binary was replaced, and runs `cnm repair`. Containers stay
-    /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by hand.
+    /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by
+    /// hand.
     Upgrade,
     /// Write the manual pages to a directory
     #[command(hide = true)]
@@ -119,8 +122,8 @@ pub(crate) enum NetworkCommand {
     Inspect(InspectArguments),
     /// Draw networks with their containers, published ports and problems
     ///
-    /// Draws the containers of all runtimes that save their results in /var/lib/cni/results, like podman, nerdctl and containerd. As
-    /// root, the problems that `cnm check` finds are drawn, too.
+    /// Draws the containers of all runtimes that save their results in /var/lib/cni/results, like podman, nerdctl and
+    /// containerd. As root, the problems that `cnm check` finds are drawn, too.
     Graph(GraphArguments),
     /// Exit with status 0 if a network exists, and with 1 if not
     Exists {
@@ -146,8 +149,8 @@ pub(crate) enum NetworkCommand {
     Check(AttachmentArguments),
     /// Check that containers can be connected to a network
     ///
-    /// The error names what is missing, for example a kernel module, or a free address. Of plugins that do not support CNI 1.1.0, check
-    /// only that they are installed and support the cniVersion of the network.
+    /// The error names what is missing, for example a kernel module, or a free address. Of plugins that do not support
+    /// CNI 1.1.0, check only that they are installed and support the cniVersion of the network.
     Status {
         /// Name or ID of the network
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
@@ -155,21 +158,22 @@ pub(crate) enum NetworkCommand {
     },
     /// Remove unused networks, and everything that belongs to deleted containers
     ///
-    /// Removes the interfaces, firewall rules and addresses of deleted containers, and the bridges of deleted networks. Then asks
-    /// whether to remove the networks of `cnm network create` that no container uses. With NETWORK, removes only what deleted
-    /// containers have left in this network.
+    /// Removes the interfaces, firewall rules and addresses of deleted containers, and the bridges of deleted networks.
+    /// Then asks whether to remove the networks of `cnm network create` that no container uses. With NETWORK, removes
+    /// only what deleted containers have left in this network.
     ///
-    /// Connected containers stay connected, whichever runtime has started them: their interfaces are found in the kernel. Other
-    /// plugins than those of cnm know only the containers in /var/lib/cni. If a runtime saves its containers elsewhere, name them with
-    /// --keep, or add "disableGC": true to the network's file.
+    /// Connected containers stay connected, whichever runtime has started them: their interfaces are found in the
+    /// kernel. Other plugins than those of cnm know only the containers in /var/lib/cni. If a runtime saves its
+    /// containers elsewhere, name them with --keep, or add "disableGC": true to the network's file.
     ///
-    /// Do not run this command while podman or containerd starts containers in the same network: it could disconnect them.
+    /// Do not run this command while podman or containerd starts containers in the same network: it could disconnect
+    /// them.
     #[command(alias = "gc")]
     Prune(PruneArguments),
     /// Restore what other programs have changed since containers were connected
     ///
-    /// Restores what `cnm check` finds missing, for example firewall rules after `nft flush ruleset`, a deleted bridge, or a route in a
-    /// container. Containers stay connected, and connections that work are not interrupted.
+    /// Restores what `cnm check` finds missing, for example firewall rules after `nft flush ruleset`, a deleted bridge,
+    /// or a route in a container. Containers stay connected, and connections that work are not interrupted.
     Repair(RepairArguments),
     /// Explain how to change a network
     #[command(hide = true)]
@@ -246,8 +250,8 @@ pub(crate) enum SandboxCommand {
     },
 }
 
-/// Parses the command line, which begins with the name of the program. `variable` returns the value of an environment variable.
-/// Returns the command, and whether its output is JSON.
+/// Parses the command line, which begins with the name of the program. `variable` returns the value of an environment
+/// variable. Returns the command, and whether its output is JSON.
 ///
 /// # Errors
 /// If the command line is wrong, or asks for help.
@@ -267,7 +271,8 @@ pub(crate) fn parse(
     Ok((command, arguments.json))
 }
 
-/// Replaces the error `invalid value 'x' for '--link <LINK>'` of an option that does not exist here: every value is wrong.
+/// Replaces the error `invalid value 'x' for '--link <LINK>'` of an option that does not exist here: every value is
+/// wrong.
 fn explain_unsupported_option(error: clap::Error) -> clap::Error {
     match (error.source().and_then(|source| source.downcast_ref()), error.get(ContextKind::InvalidArg)) {
         (Some(parsers::Unsupported(instead)), Some(ContextValue::String(option))) => {
@@ -286,7 +291,8 @@ pub(crate) fn completion(shell: Shell) -> String {
         let _ = completer.write_registration(COMPLETE, "cnm", "cnm", "cnm", &mut script);
     }
     if shell == Shell::Zsh {
-        // zsh loads the file as the function _cnm when it completes the first command line, and expects completions from this call.
+        // zsh loads the file as the function _cnm when it completes the first command line, and expects completions
+        // from this call.
         script.extend_from_slice(b"[ \"$funcstack[1]\" != _cnm ] || _clap_dynamic_completer_cnm \"$@\"\n");
     }
     String::from_utf8_lossy(&script).into_owned()

@@ -95,8 +95,8 @@ pub(super) fn parse_scope(text: &str) -> Result<String, String> {
 #[error("the option is not supported: {0}")]
 pub(super) struct Unsupported(pub(super) &'static str);
 
-/// Returns the parser of an option of Docker or podman that `cnm` does not support. Every value is an error, which says what to do
-/// instead.
+/// Returns the parser of an option of Docker or podman that `cnm` does not support. Every value is an error, which says
+/// what to do instead.
 pub(super) fn unsupported(
     instead: &'static str,
 ) -> impl Fn(&str) -> Result<Infallible, Unsupported> + Clone + Send + Sync + 'static {

@@ -87,7 +87,8 @@ fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
 
-/// The problems of a network whose file was deleted. `host` is `None` without root privileges. Then its unused links are not found.
+/// The problems of a network whose file was deleted. `host` is `None` without root privileges. Then its unused links
+/// are not found.
 fn problems_without_file(host: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
     let mut problems = vec!["its file was deleted".to_owned()];
     let links = host.map_or(Ok(Vec::new()), |host| lifecycle::unused_links(host, name))?;

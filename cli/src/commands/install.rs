@@ -104,8 +104,8 @@ fn failed(path: &Path, error: &io::Error) -> Error {
 
 /// Installs an executable under several names, as hard links.
 ///
-/// Existing files are replaced by a rename. So a runtime that starts a plugin gets the old or the new file, and never the error "text
-/// file busy".
+/// Existing files are replaced by a rename. So a runtime that starts a plugin gets the old or the new file, and never
+/// the error "text file busy".
 fn link(program: &Path, directory: &Path, names: &[&str]) -> Result<(), Error> {
     let (copy, new_link) = (directory.join(".cnm-new"), directory.join(".cnm-link"));
     let install = || {

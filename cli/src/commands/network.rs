@@ -138,7 +138,8 @@ fn count_text(count: Option<usize>) -> String {
     count.map_or_else(|| "?".to_owned(), |count| count.to_string())
 }
 
-/// `cnm inspect NETWORK…`: prints the JSON of Docker, or text with `--pretty`. Prints the existing networks although others are missing.
+/// `cnm inspect NETWORK…`: prints the JSON of Docker, or text with `--pretty`. Prints the existing networks although
+/// others are missing.
 ///
 /// # Errors
 /// If the format is invalid, or results cannot be read.

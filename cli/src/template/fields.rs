@@ -1,4 +1,5 @@
-//! What a template can use of Docker's objects, but `{{json .}}` does not print: Go leaves out empty fields, and has another name for `Id`.
+//! What a template can use of Docker's objects, but `{{json .}}` does not print: Go leaves out empty fields, and has
+//! another name for `Id`.
 
 use serde_json::{Map, Value, json};
 

@@ -19,8 +19,8 @@ pub(crate) const LABEL: &str = "Label";
 const TABLE: &str = "table";
 /// The fields that Docker's `table` prints.
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
-/// What Go does with the types of Docker's fields, as patterns and their replacements. The template engine has neither methods nor
-/// structures.
+/// What Go does with the types of Docker's fields, as patterns and their replacements. The template engine has neither
+/// methods nor structures.
 const REPLACEMENTS: [(&str, &str); 4] = [
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
@@ -91,7 +91,8 @@ impl Format {
             Arc::make_mut(fields).insert(LABEL.into(), label_function(labels));
         }
         let line = match self.strict.execute_to_string(&data) {
-            // Labels and the keys of plugins may be missing. Other names are fields, and begin with an upper-case letter.
+            // Labels and the keys of plugins may be missing. Other names are fields, and begin with an upper-case
+            // letter.
             Err(TemplateError::MissingKey { key }) if !key.starts_with(char::is_uppercase) => {
                 self.lenient.execute_to_string(&data)
             }
@@ -101,8 +102,8 @@ impl Format {
     }
 }
 
-/// The function of `{{.Label "KEY"}}`, which returns the value of a label. In the headings, `labels` is a text, and the function returns
-/// the last part of the key, like Docker's.
+/// The function of `{{.Label "KEY"}}`, which returns the value of a label. In the headings, `labels` is a text, and the
+/// function returns the last part of the key, like Docker's.
 fn label_function(labels: GoValue) -> GoValue {
     GoValue::Function(Arc::new(move |arguments| {
         let key = argument(arguments, 0).to_string();

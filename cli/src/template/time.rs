@@ -37,7 +37,8 @@ pub(super) fn unix_seconds(time: &str) -> i64 {
     since.and_then(|since| since.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
 }
 
-/// Prints a [`go_time`] like Go's `Format`: the layout shows how 2006-01-02 15:04:05 would look. `None` if it is no time.
+/// Prints a [`go_time`] like Go's `Format`: the layout shows how 2006-01-02 15:04:05 would look. `None` if it is no
+/// time.
 pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let numbers: Vec<usize> = time.split(['-', ' ', ':']).map_while(|part| part.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return None };

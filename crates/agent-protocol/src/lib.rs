@@ -1,5 +1,5 @@
-//! What `overlay-agent` answers to the plugin `vxlan-overlay` and to `cnm overlay` on its socket: a request is one line of JSON, and so
-//! is its response.
+//! What `overlay-agent` answers to the plugin `vxlan-overlay` and to `cnm overlay` on its socket: a request is one line
+//! of JSON, and so is its response.
 //!
 //! The plugin writes and reads the JSON itself, because it needs little of it and starts faster without serde. A test
 //! of the plugin ties it to these types.
@@ -154,8 +154,8 @@ pub struct Check {
     /// The subnets from which this host assigns addresses. Those in `host_prefixes` are only a wish.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the host subnets. Empty in requests of 1d1cf5d,
-    /// which assigns addresses from `host_subnets` in any case.
+    /// The subnets that are divided between the hosts, with the prefix length of the host subnets. Empty in requests of
+    /// 1d1cf5d, which assigns addresses from `host_subnets` in any case.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// The addresses that the container requests.

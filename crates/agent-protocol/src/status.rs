@@ -42,15 +42,16 @@ pub struct Host {
     /// Whether the host does not answer at all. Its containers are removed, and it stays listed for a day.
     #[serde(default)]
     pub down: bool,
-    /// The version of its agent. `None` if the agent on this host is 1d1cf5d, or if it is 22bfaad and that one is 1d1cf5d.
+    /// The version of its agent. `None` if the agent on this host is 1d1cf5d, or if it is 22bfaad and that one is
+    /// 1d1cf5d.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since any host has received a heartbeat of its agent.
     pub silence_seconds: f64,
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
-    /// Whether the packets of containers to this host are encrypted. `None`: it has no network in common with this one, or the agent on this host
-    /// is 1d1cf5d.
+    /// Whether the packets of containers to this host are encrypted. `None`: it has no network in common with this one,
+    /// or the agent on this host is 1d1cf5d.
     #[serde(default)]
     pub encryption: Option<Encryption>,
     /// Its tunnel address in each network.

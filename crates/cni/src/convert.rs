@@ -1,5 +1,5 @@
-//! Converts results between JSON of any CNI version and [`AddResult`](crate::AddResult), which has the fields of the newest
-//! version.
+//! Converts results between JSON of any CNI version and [`AddResult`](crate::AddResult), which has the fields of the
+//! newest version.
 
 mod parse;
 mod print;

@@ -9,8 +9,8 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The validated `CNI_*` variables of one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Environment {
-    /// `CNI_COMMAND`, or its text if it is unknown. That is not reported yet: the reference plugins report errors of the
-    /// configuration first.
+    /// `CNI_COMMAND`, or its text if it is unknown. That is not reported yet: the reference plugins report errors of
+    /// the configuration first.
     pub(crate) command: Result<Command, String>,
     pub(crate) container_id: String,
     pub(crate) netns: Option<String>,

@@ -9,8 +9,8 @@ use crate::{Code, Error, Version};
 impl Error {
     /// Prints the error object for stdout, indented by 4 spaces and without a newline at the end.
     ///
-    /// `version` is the `cniVersion` of the configuration, if it is known. The specification requires it in the object; the
-    /// reference plugins omit it.
+    /// `version` is the `cniVersion` of the configuration, if it is known. The specification requires it in the object;
+    /// the reference plugins omit it.
     #[must_use]
     pub fn print(&self, version: Option<Version>) -> String {
         let mut members = Vec::with_capacity(4);
@@ -25,8 +25,8 @@ impl Error {
         Json::Object(members).pretty()
     }
 
-    /// Parses the error that another plugin printed on stdout. `ended` tells how its process ended, for example `exit status 1`
-    /// or `signal: killed`.
+    /// Parses the error that another plugin printed on stdout. `ended` tells how its process ended, for example `exit
+    /// status 1` or `signal: killed`.
     ///
     /// If stdout does not contain an error with a message, the result has the text of libcni and its code, 0.
     #[must_use]

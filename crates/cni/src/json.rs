@@ -1,7 +1,7 @@
 //! Reads JSON with the rules of Go's decoder, which the reference plugins use.
 //!
-//! Keys match in any letter case. `null` means that the key is missing. Unknown keys are ignored. If a key is given twice, the
-//! last one counts. Errors name the path of the value: `ipam.ranges[0][1].subnet`.
+//! Keys match in any letter case. `null` means that the key is missing. Unknown keys are ignored. If a key is given
+//! twice, the last one counts. Errors name the path of the value: `ipam.ranges[0][1].subnet`.
 //!
 //! [`Json`] is a document. [`Node`] is a value in it together with its path.
 //!

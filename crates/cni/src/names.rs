@@ -40,7 +40,8 @@ pub fn validate_network_name(name: &str) -> Result<(), Error> {
 
 /// Checks that `name` is a valid interface name, with the rules of the kernel's `dev_valid_name`.
 ///
-/// `%` is an error, too: the kernel replaces the `%d` in `eth%d` by a number, and then DEL could not find the interface.
+/// `%` is an error, too: the kernel replaces the `%d` in `eth%d` by a number, and then DEL could not find the
+/// interface.
 ///
 /// # Errors
 /// Code 4 if it is not.

@@ -7,8 +7,8 @@ use crate::{AddResult, Code, Error, Version};
 
 /// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
 ///
-/// The CNI specification does not have this command, so other plugins return an error. The variables and the configuration
-/// are those of CHECK.
+/// The CNI specification does not have this command, so other plugins return an error. The variables and the
+/// configuration are those of CHECK.
 pub const REPAIR: &str = "REPAIR";
 
 /// A command of the CNI specification: the value of `CNI_COMMAND`.
@@ -122,8 +122,8 @@ pub trait Plugin {
 
     /// The keys of its configuration in addition to [`COMMON_KEYS`]. Printed by `--keys`.
     ///
-    /// For an IPAM plugin, these are the keys of the object `ipam`. If another plugin reads a key of this object, it lists it as
-    /// `ipam.KEY`.
+    /// For an IPAM plugin, these are the keys of the object `ipam`. If another plugin reads a key of this object, it
+    /// lists it as `ipam.KEY`.
     fn keys(&self) -> &'static [&'static str] {
         &[]
     }

@@ -1,4 +1,5 @@
-//! Handles one call of a plugin: reads environment and configuration, calls the plugin, and prints the result or the error.
+//! Handles one call of a plugin: reads environment and configuration, calls the plugin, and prints the result or the
+//! error.
 //!
 //! The order of the checks is that of libcni.
 
@@ -18,7 +19,8 @@ pub const REFERENCE_VERSION: &str = "1.9.1";
 /// The version of our plugins.
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The longest configuration in bytes: 8 MiB. That of a GC with 10,000 valid attachments has 2 MiB. [`respond`] reports longer ones as errors.
+/// The longest configuration in bytes: 8 MiB. That of a GC with 10,000 valid attachments has 2 MiB. [`respond`] reports
+/// longer ones as errors.
 pub const MAX_INPUT: usize = 8 << 20;
 
 /// The key with which `cnm status` asks STATUS also for problems that limit the connectivity of containers, but let ADD
@@ -52,11 +54,11 @@ impl Reply {
 
 /// Handles one call of `plugin`.
 ///
-/// `variable` returns the value of an environment variable. `stdin` reads the configuration; it is not called for VERSION, or
-/// if `CNI_COMMAND` is not set.
+/// `variable` returns the value of an environment variable. `stdin` reads the configuration; it is not called for
+/// VERSION, or if `CNI_COMMAND` is not set.
 ///
-/// If the result of an ADD cannot be printed in the version of the configuration, the attachment is removed by the plugin's
-/// DEL.
+/// If the result of an ADD cannot be printed in the version of the configuration, the attachment is removed by the
+/// plugin's DEL.
 pub fn respond(
     plugin: &dyn Plugin,
     variable: &dyn Fn(&str) -> Option<String>,
@@ -72,7 +74,8 @@ pub fn respond(
 
 /// The text that the plugin prints if `CNI_COMMAND` is not set: its name, its version and the CNI versions.
 ///
-/// nerdctl searches for the line that starts with `CNI firewall plugin ` and parses the rest of it as a semantic version.
+/// nerdctl searches for the line that starts with `CNI firewall plugin ` and parses the rest of it as a semantic
+/// version.
 fn version_lines(plugin: &dyn Plugin) -> String {
     let name = plugin.name();
     let versions: Vec<&str> = plugin.versions().iter().map(|version| version.as_str()).collect();

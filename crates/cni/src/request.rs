@@ -31,7 +31,8 @@ impl Request {
         request
     }
 
-    /// Copies this request so that an IPAM plugin reserves these addresses. If addresses are requested already, nothing is changed.
+    /// Copies this request so that an IPAM plugin reserves these addresses. If addresses are requested already, nothing
+    /// is changed.
     ///
     /// # Errors
     /// Code 4 or 6 if the lists of requested addresses cannot be read.
@@ -89,7 +90,8 @@ impl Request {
         self.conf().object("ipam")
     }
 
-    /// `ipam.type`, the name of the IPAM plugin. `None` if it is missing or empty: containers of the network get no IP address.
+    /// `ipam.type`, the name of the IPAM plugin. `None` if it is missing or empty: containers of the network get no IP
+    /// address.
     ///
     /// # Errors
     /// Code 6 if `ipam` is not an object or `type` is not a string.
@@ -97,7 +99,8 @@ impl Request {
         self.ipam()?.map_or(Ok(None), |ipam| ipam.text("type"))
     }
 
-    /// The IP addresses that the runtime or the user requests: `IP` in `CNI_ARGS`, `args.cni.ips` and `runtimeConfig.ips`.
+    /// The IP addresses that the runtime or the user requests: `IP` in `CNI_ARGS`, `args.cni.ips` and
+    /// `runtimeConfig.ips`.
     ///
     /// # Errors
     /// Code 4, 6 or 7 if one of them is no IP address.
@@ -128,8 +131,8 @@ impl Request {
         Dns::parse(&self.conf())
     }
 
-    /// `dns` of the configuration, if it replaces the DNS settings of the IPAM plugin: `None` if it sets nothing. An empty list is a
-    /// setting, as in the reference plugins.
+    /// `dns` of the configuration, if it replaces the DNS settings of the IPAM plugin: `None` if it sets nothing. An
+    /// empty list is a setting, as in the reference plugins.
     ///
     /// # Errors
     /// Code 6 if a value has the wrong type.
@@ -151,8 +154,8 @@ impl Request {
 
     /// The attachments that GC must keep. The list is empty if the key is missing.
     ///
-    /// The key is `cni.dev/valid-attachments`. The text of specification 1.1.0 has `cni.dev/attachments`, which is read if the
-    /// first one is missing.
+    /// The key is `cni.dev/valid-attachments`. The text of specification 1.1.0 has `cni.dev/attachments`, which is read
+    /// if the first one is missing.
     ///
     /// # Errors
     /// Code 6 or 7 if any entry is invalid. Skipping it would make GC remove an attachment that is in use.

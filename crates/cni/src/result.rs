@@ -7,8 +7,8 @@ use ipnet::IpNet;
 /// The result of ADD. The result of an IPAM plugin has no interfaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddResult {
-    /// Interfaces that the plugin created. Callers rely on their order: for `bridge` it is bridge, host end of the veth pair,
-    /// container end.
+    /// Interfaces that the plugin created. Callers rely on their order: for `bridge` it is bridge, host end of the veth
+    /// pair, container end.
     pub interfaces: Vec<Interface>,
     /// IP addresses of the container.
     pub ips: Vec<Ip>,
@@ -59,7 +59,8 @@ pub struct Ip {
 pub struct Route {
     /// Destination.
     pub dst: IpNet,
-    /// Next hop. `None` means the first gateway of the same address family. Without such a gateway the destination is on-link.
+    /// Next hop. `None` means the first gateway of the same address family. Without such a gateway the destination is
+    /// on-link.
     pub gw: Option<IpAddr>,
     /// Path MTU in bytes, or 0 if not set.
     pub mtu: u32,

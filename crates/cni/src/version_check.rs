@@ -1,7 +1,7 @@
 //! Checks `cniVersion` as libcni does (`pkg/skel`, `pkg/version`), with the same order, error codes and texts.
 //!
-//! CHECK, GC and STATUS first compare the numbers of the version, since older versions do not have these commands. Then every
-//! command requires that the text is one of the plugin's supported versions.
+//! CHECK, GC and STATUS first compare the numbers of the version, since older versions do not have these commands. Then
+//! every command requires that the text is one of the plugin's supported versions.
 
 use crate::quote::{quote, quote_list};
 use crate::{Code, Command, Error, Version};
@@ -9,8 +9,8 @@ use crate::{Code, Command, Error, Version};
 /// Returns the version of a call. `text` is the `cniVersion` of the configuration, or empty if it has none.
 ///
 /// # Errors
-/// Code 1 if this version does not have the command, or the plugin does not support the version. Code 6 if the command is
-/// CHECK, GC or STATUS and `text` is not a version.
+/// Code 1 if this version does not have the command, or the plugin does not support the version. Code 6 if the command
+/// is CHECK, GC or STATUS and `text` is not a version.
 pub(crate) fn check_version(command: Command, text: &str, supported: &[Version]) -> Result<Version, Error> {
     if let Some(since) = available_since(command) {
         let config = parse_numbers(text)?;

@@ -14,7 +14,8 @@ use crate::sandbox_file::SandboxFile;
 
 /// The directory with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
-/// The end of the file name of an internal network. Questions of containers that are only in such networks are not forwarded.
+/// The end of the file name of an internal network. Questions of containers that are only in such networks are not
+/// forwarded.
 const INTERNAL: &str = "%int";
 /// The file among those of the networks to which aardvark-dns, which 1d1cf5d ran, writes its process id.
 pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
@@ -85,7 +86,8 @@ impl Directory {
         self.root.join("sandboxes")
     }
 
-    /// The directory with the containers on other hosts. It has a directory for each overlay, with a file for each host.
+    /// The directory with the containers on other hosts. It has a directory for each overlay, with a file for each
+    /// host.
     pub(crate) fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
@@ -96,7 +98,8 @@ impl Directory {
         self.hosts().join(name)
     }
 
-    /// The paths that the file of a network can have. The second is that of an internal network. `name` is its file name.
+    /// The paths that the file of a network can have. The second is that of an internal network. `name` is its file
+    /// name.
     #[must_use]
     pub fn network_paths(&self, name: &str) -> [PathBuf; 2] {
         [self.networks().join(name), self.networks().join(name.to_owned() + INTERNAL)]

@@ -1,5 +1,5 @@
-//! Takes over the names of containers that podman's own plugin `dnsname` has connected (podman 3 and 4). That plugin runs a `dnsmasq` for
-//! each network, and has the names in a file like `/etc/hosts`.
+//! Takes over the names of containers that podman's own plugin `dnsname` has connected (podman 3 and 4). That plugin
+//! runs a `dnsmasq` for each network, and has the names in a file like `/etc/hosts`.
 
 use std::env;
 use std::fs;

@@ -1,7 +1,8 @@
 //! Names of containers: the files that tell `cnm-resolver` which container has which name, and requests to it.
 //!
-//! There is a file for each network, in which the plugin `dnsname` writes the containers of this host. Every process that changes one
-//! holds the lock `/run/cnm-dns.lock`. `overlay-agent` writes the containers of other hosts to files of their own.
+//! There is a file for each network, in which the plugin `dnsname` writes the containers of this host. Every process
+//! that changes one holds the lock `/run/cnm-dns.lock`. `overlay-agent` writes the containers of other hosts to files
+//! of their own.
 
 #![forbid(unsafe_code)]
 
@@ -101,7 +102,8 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     Ok(found)
 }
 
-/// Removes entries from the file of a network, and the files of their sandboxes. The resolver ends if no container is left.
+/// Removes entries from the file of a network, and the files of their sandboxes. The resolver ends if no container is
+/// left.
 ///
 /// Does all steps even if there is nothing to remove, because an earlier DEL may have been killed between them.
 fn remove_entries(

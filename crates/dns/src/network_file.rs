@@ -1,11 +1,12 @@
-//! Parses and prints the file with the names of a network's containers. It has the format of aardvark-dns, which 1d1cf5d ran.
+//! Parses and prints the file with the names of a network's containers. It has the format of aardvark-dns, which
+//! 1d1cf5d ran.
 //!
-//! The first line has the host's addresses in the network, where containers can also ask, and after a space the DNS servers to which
-//! questions are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6 NAMES`, with commas between
-//! several addresses or names.
+//! The first line has the host's addresses in the network, where containers can also ask, and after a space the DNS
+//! servers to which questions are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6
+//! NAMES`, with commas between several addresses or names.
 //!
-//! The last name of a container on this host is the tag of its attachment, by which DEL finds the line. For a container on
-//! another host of an overlay, the id begins with `@` and the tunnel address of its host.
+//! The last name of a container on this host is the tag of its attachment, by which DEL finds the line. For a container
+//! on another host of an overlay, the id begins with `@` and the tunnel address of its host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};

@@ -1,7 +1,7 @@
 //! The functions for `overlay-agent`: reads the names of containers on this host, and writes those of other hosts.
 //!
-//! A network has a file for each other host, so that a change writes only few lines. `overlay-agent` alone writes them, so it needs no
-//! lock. The lines have the format of [`NetworkFile`](crate::NetworkFile).
+//! A network has a file for each other host, so that a change writes only few lines. `overlay-agent` alone writes them,
+//! so it needs no lock. The lines have the format of [`NetworkFile`](crate::NetworkFile).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,8 +25,8 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces the containers of a network on other hosts. Earlier ones stay if `keeps` returns true for the tunnel address of their
-    /// host.
+    /// Replaces the containers of a network on other hosts. Earlier ones stay if `keeps` returns true for the tunnel
+    /// address of their host.
     ///
     /// # Errors
     /// If a file cannot be read or written.

@@ -27,8 +27,8 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
-/// Writes a network's containers on other hosts to the network's file if aardvark-dns is running, because it reads them there. Otherwise
-/// removes those that `overlay-agent` of 1d1cf5d has written.
+/// Writes a network's containers on other hosts to the network's file if aardvark-dns is running, because it reads them
+/// there. Otherwise removes those that `overlay-agent` of 1d1cf5d has written.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();

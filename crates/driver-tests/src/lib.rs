@@ -21,8 +21,8 @@
 //! driver_tests::test_driver!(DummySetup, concurrent: &["dual"]);
 //! ```
 //!
-//! [`check_reports_every_tamper`] tests CHECK with changes that other programs make, and [`repair_restores_every_tamper`]
-//! tests that REPAIR undoes them.
+//! [`check_reports_every_tamper`] tests CHECK with changes that other programs make, and
+//! [`repair_restores_every_tamper`] tests that REPAIR undoes them.
 //!
 //! A failed test prints the configuration, the operation and the call that failed, then the lines of the state that are
 //! missing (`-`) or left (`+`):

@@ -8,10 +8,11 @@ use crate::request::CONTAINER;
 use crate::setup::TestSetup;
 use crate::test_host::{DelInput, ERRNO, attached_hosts};
 
-/// REPAIR changes nothing after ADD. After each change by another program it restores the state, also if the first REPAIR
-/// was killed or has failed. Afterwards DEL removes everything.
+/// REPAIR changes nothing after ADD. After each change by another program it restores the state, also if the first
+/// REPAIR was killed or has failed. Afterwards DEL removes everything.
 ///
-/// `permanent` names the changes that cannot be undone, for example because a link was deleted. REPAIR must fail for them.
+/// `permanent` names the changes that cannot be undone, for example because a link was deleted. REPAIR must fail for
+/// them.
 ///
 /// # Panics
 /// If the state is wrong after REPAIR or DEL, or REPAIR succeeds although it cannot undo a change.

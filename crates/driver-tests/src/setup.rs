@@ -21,11 +21,12 @@ pub trait TestSetup: Debug + Clone + Sync + 'static {
     /// Creates what the configurations need on the host, for example the master of a macvlan.
     fn prepare_host(_kernel: &mut FakeKernel) {}
 
-    /// Creates more of what the previous plugins of a chain create in the selected sandbox. `prev_result` is their result.
+    /// Creates more of what the previous plugins of a chain create in the selected sandbox. `prev_result` is their
+    /// result.
     fn prepare_sandbox(_kernel: &mut FakeKernel, _prev_result: &AddResult) {}
 
-    /// The member that the configuration of each container has in addition, usually `runtimeConfig`. The `number` is unique for
-    /// each container. DEL gets it only together with prevResult.
+    /// The member that the configuration of each container has in addition, usually `runtimeConfig`. The `number` is
+    /// unique for each container. DEL gets it only together with prevResult.
     fn runtime_config(_number: u8) -> String {
         String::new()
     }

@@ -109,8 +109,8 @@ impl FakeKernel {
         self
     }
 
-    /// This kernel as if it were older than 6.15: a new link in a sandbox cannot have a name that a link in its parent's
-    /// namespace has, unless it is created with a temporary name.
+    /// This kernel as if it were older than 6.15: a new link in a sandbox cannot have a name that a link in its
+    /// parent's namespace has, unless it is created with a temporary name.
     #[must_use]
     pub fn before_6_15(mut self) -> Self {
         self.state.before_6_15 = true;
@@ -199,8 +199,8 @@ impl FakeKernel {
         }
     }
 
-    /// Replaces the queueing disciplines of a link of the host, also by some that [`QdiscChange`](model::QdiscChange) cannot
-    /// create.
+    /// Replaces the queueing disciplines of a link of the host, also by some that [`QdiscChange`](model::QdiscChange)
+    /// cannot create.
     pub fn set_qdiscs(&mut self, link: u32, qdiscs: Qdiscs) {
         if let Some(device) = self.state.device_mut(HOST, link) {
             device.qdiscs = qdiscs;

@@ -141,7 +141,8 @@ impl KernelState {
         self.ports_changed(ns, master);
     }
 
-    /// Makes a link a port of a bridge or VRF (`IFLA_MASTER`), or of none if `master` is 0. A port of another master leaves that first.
+    /// Makes a link a port of a bridge or VRF (`IFLA_MASTER`), or of none if `master` is 0. A port of another master
+    /// leaves that first.
     pub(crate) fn set_master(&mut self, ns: NsId, name: &LinkName, master: u32) -> Result<(), Refusal> {
         let index = self.index_of(ns, name)?;
         let is_master = |device: &Device| device.bridge.is_some() || matches!(device.kind, LinkKind::Vrf { .. });

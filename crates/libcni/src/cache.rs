@@ -1,7 +1,7 @@
 //! The attachments that libcni saves in `/var/lib/cni/results`, one file for each.
 //!
-//! Names and contents of the files are those of libcni. So `cnm` can detach what podman, cnitool and other users of libcni have
-//! attached, and they can detach what `cnm` has attached.
+//! Names and contents of the files are those of libcni. So `cnm` can detach what podman, cnitool and other users of
+//! libcni have attached, and they can detach what `cnm` has attached.
 
 use std::fs;
 use std::io;
@@ -21,8 +21,8 @@ use system::file::{self, Access, Durability};
 /// The value of `kind` in the files.
 const KIND: &str = "cniCacheV1";
 
-/// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take (Unix time). No
-/// plugin gets it.
+/// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take
+/// (Unix time). No plugin gets it.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
 /// Seconds since 1970.
@@ -193,7 +193,8 @@ impl Cache {
         self.directory.join("results")
     }
 
-    /// The directories in which runtimes let libcni save its files: the default, that of Multus, and that of cri-dockerd.
+    /// The directories in which runtimes let libcni save its files: the default, that of Multus, and that of
+    /// cri-dockerd.
     fn all_results(&self) -> [PathBuf; 3] {
         [self.results(), self.directory.join("multus/results"), self.directory.join("cache/results")]
     }

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use crate::id::{is_prefix_of, short_id};
 use crate::metadata::Metadata;
 
-/// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces them.
+/// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces
+/// them.
 const BUILT_IN: [&str; 3] = [
     include_str!("../../../conf-examples/bridge.conflist"),
     include_str!("../../../conf-examples/host.conflist"),
@@ -30,8 +31,8 @@ const NO_TIME: &str = "0001-01-01T00:00:00Z";
 pub struct NetworkConfig {
     /// `name`.
     pub name: String,
-    /// The version for the requests to the plugins: `cniVersion`, or the highest known one of `cniVersions`. It may be unknown.
-    /// Empty means 0.1.0.
+    /// The version for the requests to the plugins: `cniVersion`, or the highest known one of `cniVersions`. It may be
+    /// unknown. Empty means 0.1.0.
     pub version: String,
     /// `disableCheck`: CHECK succeeds without calling the plugins.
     pub disable_check: bool,
@@ -124,8 +125,8 @@ impl NetworkConfig {
         })
     }
 
-    /// Reads the configuration that was saved with an attachment. `directory` may have a directory with more plugins of the network,
-    /// which libcni does not save.
+    /// Reads the configuration that was saved with an attachment. `directory` may have a directory with more plugins of
+    /// the network, which libcni does not save.
     ///
     /// # Errors
     /// If the configuration is invalid.
@@ -268,8 +269,8 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 
 /// Reads all networks of a directory, and adds the built-in ones. It may be missing.
 ///
-/// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in libcni. If the
-/// user may not read the directory, it is listed as an invalid file.
+/// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in
+/// libcni. If the user may not read the directory, it is listed as an invalid file.
 ///
 /// # Errors
 /// Code 5 if the directory cannot be read.
@@ -309,8 +310,8 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     Ok(content)
 }
 
-/// The files of a directory that have one of these extensions, sorted. There are none if it does not exist, or if only root may read
-/// it, as after the start of containerd: other users have networks of their own.
+/// The files of a directory that have one of these extensions, sorted. There are none if it does not exist, or if only
+/// root may read it, as after the start of containerd: other users have networks of their own.
 fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {

@@ -13,7 +13,8 @@ use crate::sandbox::short_name;
 const NAME_KEYS: [&str; 2] = [POD_NAME, "NERDCTL_CNI_DHCP_HOSTNAME"];
 /// The key with which `cnm` passes the name of a sandbox to the plugins, like podman.
 pub const POD_NAME: &str = "K8S_POD_NAME";
-/// The key with which Kubernetes passes the id of the sandbox, and `cnm` that of Docker's container, whose endpoints have other ids.
+/// The key with which Kubernetes passes the id of the sandbox, and `cnm` that of Docker's container, whose endpoints
+/// have other ids.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// The name of an attachment's container, if the runtime has passed it to the plugins.

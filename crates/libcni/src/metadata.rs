@@ -1,4 +1,5 @@
-//! What a network's file contains besides the plugins: its id, labels and options, as podman 4, nerdctl and `cnm` write them.
+//! What a network's file contains besides the plugins: its id, labels and options, as podman 4, nerdctl and `cnm` write
+//! them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Calls the plugins of a network for one attachment: ADD and CHECK in the order of the configuration, DEL in reverse order.
+//! Calls the plugins of a network for one attachment: ADD and CHECK in the order of the configuration, DEL in reverse
+//! order.
 
 use std::path::Path;
 
@@ -65,8 +66,8 @@ impl<'a> PluginChain<'a> {
             let added = self.call(Command::Add.as_str(), plugin, result.as_ref());
             match added.and_then(|stdout| self.parse_answer(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
-                // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not necessary here: a
-                // plugin whose ADD fails has to clean up itself.
+                // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not
+                // necessary here: a plugin whose ADD fails has to clean up itself.
                 Err(error) if index == 0 && has_interface => return Err(error),
                 Err(error) => {
                     return Err(with_del_errors(error, &self.del(&self.network.plugins[..=index], result.as_ref())));
@@ -126,11 +127,13 @@ impl<'a> PluginChain<'a> {
         Ok(Some(self.network.plugins.iter().filter_map(check).collect()))
     }
 
-    /// Calls REPAIR of all plugins, and returns the differences that their CHECK has found before. REPAIR changes only what differs,
-    /// and upgrades what an older version has created, which CHECK accepts. `None` if the network has `disableCheck`.
+    /// Calls REPAIR of all plugins, and returns the differences that their CHECK has found before. REPAIR changes only
+    /// what differs, and upgrades what an older version has created, which CHECK accepts. `None` if the network has
+    /// `disableCheck`.
     ///
     /// # Errors
-    /// The first difference that cannot be repaired, and why. Code 1 if the CNI version of the network does not have CHECK.
+    /// The first difference that cannot be repaired, and why. Code 1 if the CNI version of the network does not have
+    /// CHECK.
     pub fn repair(&self) -> Result<Option<Vec<Error>>, Error> {
         if !self.allows_check()? {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! The directories that `cnm` uses like a container runtime (configurations, plugins, results), and the execution of plugins.
+//! The directories that `cnm` uses like a container runtime (configurations, plugins, results), and the execution of
+//! plugins.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -77,8 +78,8 @@ impl Runtime {
         delegate::find(&self.path, kind).is_ok()
     }
 
-    /// Executes a plugin and returns its stdout. `command` is that of a [`cni::Command`], or [`cni::REPAIR`], which is no command of
-    /// the CNI specification.
+    /// Executes a plugin and returns its stdout. `command` is that of a [`cni::Command`], or [`cni::REPAIR`], which is
+    /// no command of the CNI specification.
     ///
     /// # Errors
     /// The error of the plugin, with the names of the plugin and the command.
@@ -116,8 +117,8 @@ impl Runtime {
         (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
     }
 
-    /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the directory of the
-    /// networks if it does not exist.
+    /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the
+    /// directory of the networks if it does not exist.
     ///
     /// # Errors
     /// If the directory cannot be created, or another command has the lock for too long.
@@ -157,8 +158,8 @@ impl Runtime {
     }
 }
 
-/// Locks a network until the returned file is closed: shared to connect a container, exclusively to remove the network or what is
-/// left in it. A command that also locks a sandbox must lock the network first.
+/// Locks a network until the returned file is closed: shared to connect a container, exclusively to remove the network
+/// or what is left in it. A command that also locks a sandbox must lock the network first.
 ///
 /// # Errors
 /// Code 11 if another command has the lock for too long.

@@ -41,7 +41,8 @@ impl Sandbox {
         Self { name: short_name(path).to_owned(), path: path.to_owned() }
     }
 
-    /// The container id that cnitool uses for the same path, so that cnitool and `cnm` can disconnect what the other has connected.
+    /// The container id that cnitool uses for the same path, so that cnitool and `cnm` can disconnect what the other
+    /// has connected.
     pub fn container_id(&self) -> String {
         let digest = Sha512::digest(self.path.as_bytes());
         digest.iter().take(10).fold(String::from("cnitool-"), |id, byte| format!("{id}{byte:02x}"))
@@ -113,8 +114,8 @@ impl Sandbox {
     }
 }
 
-/// Locks the network namespace at `path`, until the returned file is closed. Waits while another process connects or disconnects it.
-/// Returns `None` if there is no network namespace.
+/// Locks the network namespace at `path`, until the returned file is closed. Waits while another process connects or
+/// disconnects it. Returns `None` if there is no network namespace.
 ///
 /// # Errors
 /// Code 11 if another process holds the lock for too long.
@@ -139,7 +140,8 @@ fn without_var(path: &str) -> &str {
     if path.starts_with("/var/run/") { &path["/var".len()..] } else { path }
 }
 
-/// Removes `.`, `..` and double slashes without looking at the file system, like Go's `filepath.Abs`. cnitool hashes such a path.
+/// Removes `.`, `..` and double slashes without looking at the file system, like Go's `filepath.Abs`. cnitool hashes
+/// such a path.
 fn absolute_path(directory: &Path, path: &str) -> String {
     let mut absolute = PathBuf::from("/");
     for component in directory.join(path).components() {

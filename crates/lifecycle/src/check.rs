@@ -51,7 +51,8 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // The interface of the attachment may belong to another plugin of the list, for example to `bridge` after `loopback`.
+        // The interface of the attachment may belong to another plugin of the list, for example to `bridge` after
+        // `loopback`.
         if endpoint.link.is_some() || D::ISOLATION == Isolation::Host {
             check_addresses(session, owner, previous)?;
         }

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use cni::{Code, Error};
 use model::{Kernel, Link, Netns, Owner, SearchResult, network_group};
 
-/// The endpoints of all networks whose interface is in an existing network namespace. Their links say in the alias to which
-/// endpoint they belong, from the moment when it has its addresses.
+/// The endpoints of all networks whose interface is in an existing network namespace. Their links say in the alias to
+/// which endpoint they belong, from the moment when it has its addresses.
 ///
 /// # Errors
 /// When the kernel does not list all links.
@@ -16,7 +16,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel) -> Result<Vec<Owner>, Error>
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // The kernel lists no links of a namespace that it is deleting, but still the other ends on the host.
         existing.insert(other.netns_id);
-        // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a container.
+        // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a
+        // container.
         if Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name) {
             in_sandboxes.push(other.link.clone());
         }

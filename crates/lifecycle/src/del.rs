@@ -12,8 +12,8 @@ use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Detaches `owner`. `previous` is the result of ADD, if the runtime has kept it. The addresses are released last, so
-    /// no other container gets one that is still in use.
+    /// Detaches `owner`. `previous` is the result of ADD, if the runtime has kept it. The addresses are released last,
+    /// so no other container gets one that is still in use.
     ///
     /// # Errors
     /// Everything that could not be removed.

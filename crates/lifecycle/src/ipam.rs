@@ -14,8 +14,8 @@ pub trait Ipam {
     /// # Errors
     /// The error of the IPAM plugin.
     fn del(&self) -> Result<(), Error>;
-    /// Whether the plugin releases the addresses through the endpoint's link, so that DEL and GC must call it first. A DHCP server gets a
-    /// message from the client.
+    /// Whether the plugin releases the addresses through the endpoint's link, so that DEL and GC must call it first. A
+    /// DHCP server gets a message from the client.
     fn needs_link(&self) -> bool {
         false
     }

@@ -1,6 +1,7 @@
 //! REPAIR: restores what CHECK finds missing or different, for an attachment that stays connected.
 //!
-//! Each object is compared first, and only objects that differ are changed. So connections that work are not interrupted.
+//! Each object is compared first, and only objects that differ are changed. So connections that work are not
+//! interrupted.
 
 use cni::{AddResult, Code, Error, Interface, Request};
 use model::{
@@ -17,11 +18,12 @@ use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Restores the attachment of `owner`, and what its network shares. `sandbox` is `CNI_NETNS`, and `previous` the result of
-    /// ADD.
+    /// Restores the attachment of `owner`, and what its network shares. `sandbox` is `CNI_NETNS`, and `previous` the
+    /// result of ADD.
     ///
     /// # Errors
-    /// What cannot be restored. If the endpoint's link does not exist any more, nothing was changed: that needs a new ADD.
+    /// What cannot be restored. If the endpoint's link does not exist any more, nothing was changed: that needs a new
+    /// ADD.
     pub fn repair(
         &self,
         kernel: &mut dyn LockableKernel,

@@ -195,8 +195,8 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Whether ADD can do without a sysctl. Those of the host may protect it from the containers, except without IPv6, and
-    /// except `accept_dad`, which only makes the first connection faster.
+    /// Whether ADD can do without a sysctl. Those of the host may protect it from the containers, except without IPv6,
+    /// and except `accept_dad`, which only makes the first connection faster.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         let Some((directory, name)) = sysctl.key.rsplit_once('/').filter(|_| sysctl.optional) else { return Ok(false) };
         if sysctl.netns == Netns::Sandbox || name == "accept_dad" {

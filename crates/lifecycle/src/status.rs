@@ -20,8 +20,8 @@ use crate::{Ipam, Verbs};
 /// Which problems STATUS reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problems {
-    /// Those that would make the next ADD fail. Runtimes get no others, because containerd reports the whole node as not
-    /// ready after every error.
+    /// Those that would make the next ADD fail. Runtimes get no others, because containerd reports the whole node as
+    /// not ready after every error.
     OfAdd,
     /// Those that would make the next ADD fail, and those that limit the connectivity of containers (code 51).
     All,

@@ -36,8 +36,8 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     Ok(if used { Vec::new() } else { created })
 }
 
-/// Deletes what [`unused_links`] lists, and returns it. The network's routing rules and routes of last resort are deleted with the
-/// links.
+/// Deletes what [`unused_links`] lists, and returns it. The network's routing rules and routes of last resort are
+/// deleted with the links.
 ///
 /// # Errors
 /// When a link cannot be deleted.

@@ -60,7 +60,8 @@ pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, 
     sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, 0)), parse)
 }
 
-/// Parses an address and the index of its link. Skips IPv6 link-local addresses, because the kernel creates them itself.
+/// Parses an address and the index of its link. Skips IPv6 link-local addresses, because the kernel creates them
+/// itself.
 fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
     let (header, attributes) = message.parts(RTM_NEWADDR, HEADER)?;
     let (prefix_length, scope, link) = (header[1], header[3], read_u32(&header[4..]));

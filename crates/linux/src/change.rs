@@ -13,8 +13,8 @@ use crate::neighbour::Origin;
 use crate::sockets::{Sockets, refused};
 use crate::{address, neighbour, route, rule, tc};
 
-/// Number of changes that are sent at once. The answers to more than about 200 do not fit into the receive buffer of a socket,
-/// and the kernel drops them.
+/// Number of changes that are sent at once. The answers to more than about 200 do not fit into the receive buffer of a
+/// socket, and the kernel drops them.
 const MAX_AT_ONCE: usize = 100;
 
 /// Applies changes in a network namespace. Returns one answer for each of them, in order.

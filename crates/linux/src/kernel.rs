@@ -59,10 +59,12 @@ impl Kernel for Linux {
 
     fn random_mac(&mut self) -> Mac {
         let mut bytes = [0u8; 6];
-        // SAFETY: the pointer and the length describe `bytes`, which outlives the call; getrandom(2) writes nothing else.
+        // SAFETY: the pointer and the length describe `bytes`, which outlives the call; getrandom(2) writes nothing
+        // else.
         let length = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
         if length != 6 {
-            // A seccomp filter may forbid getrandom(2). The process id and the clock are different enough for a MAC address.
+            // A seccomp filter may forbid getrandom(2). The process id and the clock are different enough for a MAC
+            // address.
             let clock = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
             let mixed = u64::from(clock.subsec_nanos()) ^ (u64::from(std::process::id()) << 24);
             bytes.copy_from_slice(&mixed.to_le_bytes()[..6]);

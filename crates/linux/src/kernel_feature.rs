@@ -1,9 +1,9 @@
 //! Checks whether the kernel has an optional part, without creating anything.
 //!
-//! - Queueing disciplines and actions: a request without the required options fails with `EINVAL`, or with `ENOENT` if the
-//!   kernel does not have the kind. The kernel loads the module for this request. That changes nothing else.
-//! - Kinds of links: loading the module of `ifb` or `dummy` creates devices on the host. So the kernel is asked for a list of
-//!   these links, which loads nothing. Then modprobe(8) is asked whether it would load the module.
+//! - Queueing disciplines and actions: a request without the required options fails with `EINVAL`, or with `ENOENT` if
+//!   the kernel does not have the kind. The kernel loads the module for this request. That changes nothing else.
+//! - Kinds of links: loading the module of `ifb` or `dummy` creates devices on the host. So the kernel is asked for a
+//!   list of these links, which loads nothing. Then modprobe(8) is asked whether it would load the module.
 //! - The ingress queueing discipline and the classifier u32 cannot be requested like this. Their modules are looked up.
 //!
 //! If the host has no list of modules, all that are not loaded are assumed to exist.

@@ -1,8 +1,8 @@
 //! The kernel of this host, as `lifecycle` uses it: [`Linux`] implements [`model::Kernel`].
 //!
-//! Each kind of object has one module, with its netlink messages and the functions that send them: `link`, `address`, `route`,
-//! `rule`, `neighbour` (also forwarding tables), `tc` (queueing disciplines), `sysctl`, `state_files`. `change` sends several
-//! changes together. `sockets` has the netlink sockets.
+//! Each kind of object has one module, with its netlink messages and the functions that send them: `link`, `address`,
+//! `route`, `rule`, `neighbour` (also forwarding tables), `tc` (queueing disciplines), `sysctl`, `state_files`.
+//! `change` sends several changes together. `sockets` has the netlink sockets.
 
 mod address;
 mod change;

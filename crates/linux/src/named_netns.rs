@@ -73,8 +73,8 @@ pub fn remove(name: &str) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// The names of all files in [`DIRECTORY`], sorted, and whether each is a namespace. Unmounting a namespace leaves an empty
-/// file behind.
+/// The names of all files in [`DIRECTORY`], sorted, and whether each is a namespace. Unmounting a namespace leaves an
+/// empty file behind.
 ///
 /// # Errors
 /// If the folder cannot be read. If it does not exist, there are no names.
@@ -92,8 +92,8 @@ pub fn is_namespace(path: &Path) -> bool {
     statfs(path).is_ok_and(|file_system| file_system.filesystem_type() == NSFS_MAGIC)
 }
 
-/// Creates [`DIRECTORY`] and makes it a shared mount, so that unmounting a name also unmounts it in the mount namespaces of
-/// containers.
+/// Creates [`DIRECTORY`] and makes it a shared mount, so that unmounting a name also unmounts it in the mount
+/// namespaces of containers.
 ///
 /// The lock prevents that two processes mount it at the same time. It would be mounted twice.
 fn prepare_directory() -> io::Result<()> {

@@ -13,8 +13,8 @@ use nix::libc::{
 use crate::rtnetlink::{AF_BRIDGE, family, parse_ip};
 use crate::sockets::Sockets;
 
-/// The entry is from a control plane. The kernel never removes it because of its age, and does not count it for the limits
-/// of neighbour tables (`gc_thresh3`).
+/// The entry is from a control plane. The kernel never removes it because of its age, and does not count it for the
+/// limits of neighbour tables (`gc_thresh3`).
 const NTF_EXT_LEARNED: u8 = 0x10;
 /// Length of `struct ndmsg`.
 const HEADER: usize = 12;
@@ -24,7 +24,8 @@ pub const BROADCAST: Mac = Mac([0; 6]);
 /// An entry of a forwarding or neighbour table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// In the forwarding table of a VXLAN device: the host of a MAC address. For [`BROADCAST`], there is one for each host.
+    /// In the forwarding table of a VXLAN device: the host of a MAC address. For [`BROADCAST`], there is one for each
+    /// host.
     Tunnel {
         /// The MAC address.
         mac: Mac,
@@ -109,10 +110,11 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     bytes
 }
 
-/// Creates or replaces a static entry of the link `index`. It does not expire, but a bridge changes it if the MAC address appears
-/// behind another port.
+/// Creates or replaces a static entry of the link `index`. It does not expire, but a bridge changes it if the MAC
+/// address appears behind another port.
 pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
-    // The kernel cannot replace entries for broadcasts, because there are several. Appending an existing one is no error.
+    // The kernel cannot replace entries for broadcasts, because there are several. Appending an existing one is no
+    // error.
     let add = if matches!(entry, Entry::Tunnel { mac: BROADCAST, .. }) { flags::APPEND } else { flags::REPLACE };
     write(batch, RTM_NEWNEIGH, flags::CREATE | add, index, entry, origin);
 }
@@ -128,8 +130,9 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
         // FRR uses NOARP for remote endpoints, too.
         Origin::ControlPlane => (NTF_EXT_LEARNED, NUD_NOARP),
     };
-    // NTF_SELF is the forwarding table of the device itself, NTF_MASTER that of the bridge which it is a port of. For a bridge, NOARP
-    // is a static entry, and PERMANENT is an address of the bridge itself. VXLAN devices also need REACHABLE.
+    // NTF_SELF is the forwarding table of the device itself, NTF_MASTER that of the bridge which it is a port of. For a
+    // bridge, NOARP is a static entry, and PERMANENT is an address of the bridge itself. VXLAN devices also need
+    // REACHABLE.
     let (family, state, table, mac, ip) = match entry {
         Entry::Tunnel { mac, vtep } => (AF_BRIDGE, NUD_NOARP | NUD_REACHABLE, NTF_SELF, mac, Some(vtep)),
         Entry::Port { mac } => (AF_BRIDGE, NUD_NOARP, NTF_MASTER, mac, None),

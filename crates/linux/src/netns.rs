@@ -57,8 +57,8 @@ impl fmt::Display for SandboxError {
     }
 }
 
-/// Whether a namespace file is a network namespace (`NS_GET_NSTYPE`, ioctl_ns(2)). Also true on kernels before 4.11, which
-/// cannot tell.
+/// Whether a namespace file is a network namespace (`NS_GET_NSTYPE`, ioctl_ns(2)). Also true on kernels before 4.11,
+/// which cannot tell.
 fn is_network(file: &File) -> bool {
     // SAFETY: the request takes no argument and touches no memory of ours; the descriptor is open.
     let kind = unsafe { libc::ioctl(file.as_raw_fd(), libc::NS_GET_NSTYPE) };
@@ -67,8 +67,8 @@ fn is_network(file: &File) -> bool {
 
 /// Opens the network namespace in which a socket was opened.
 ///
-/// Uses `SIOCGSKNS` (kernel 4.10). Opening `/proc/thread-self/ns/net` takes several times as long, because the kernel has to
-/// create the process's folder in `/proc` first.
+/// Uses `SIOCGSKNS` (kernel 4.10). Opening `/proc/thread-self/ns/net` takes several times as long, because the kernel
+/// has to create the process's folder in `/proc` first.
 pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
     netns_of_socket(socket.socket().as_fd()).or_else(|_| File::open(THREAD_NETNS))
 }
@@ -135,10 +135,11 @@ impl SandboxNetns {
         self.file.as_raw_fd()
     }
 
-    /// Runs `work` in the sandbox's network namespace, then returns to the host's. No other function changes the network
-    /// namespace.
+    /// Runs `work` in the sandbox's network namespace, then returns to the host's. No other function changes the
+    /// network namespace.
     ///
-    /// Aborts the process if it cannot return. Otherwise everything after it would change the sandbox instead of the host.
+    /// Aborts the process if it cannot return. Otherwise everything after it would change the sandbox instead of the
+    /// host.
     ///
     /// # Errors
     /// If the namespace cannot be entered. Then `work` was not run.

@@ -75,7 +75,8 @@ impl PacketSocket {
         Errno::result(sent).map(drop).map_err(io::Error::from)
     }
 
-    /// Waits for an IPv4 packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if there was none.
+    /// Waits for an IPv4 packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if
+    /// there was none.
     ///
     /// # Errors
     /// When the link was deleted.

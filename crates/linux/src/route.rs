@@ -140,7 +140,8 @@ fn request_lookup(batch: &mut Batch, to: IpAddr) {
     let mut header = [0; HEADER];
     header[0] = family(to);
     header[1] = if to.is_ipv4() { 32 } else { 128 };
-    // The kernel answers with the route from the table. Without this flag the answer for a local address always has the link lo.
+    // The kernel answers with the route from the table. Without this flag the answer for a local address always has the
+    // link lo.
     header[8..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
     batch.message(RTM_GETROUTE, 0, &header);
     batch.ip(RTA_DST, to);
@@ -160,7 +161,8 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     })
 }
 
-/// The routes that leave by a link, IPv4 and IPv6, of all tables but `local`. Those of type `unreachable` if the index is 0.
+/// The routes that leave by a link, IPv4 and IPv6, of all tables but `local`. Those of type `unreachable` if the index
+/// is 0.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; HEADER];
@@ -190,7 +192,8 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
     next_hops.map(|NextHop { link, gateway, .. }| DefaultRoute { link, gateway, family, priority }).collect()
 }
 
-/// Parses a route. Returns one value for each next hop that leaves by the link `index`, or one for an unreachable route if it is 0.
+/// Parses a route. Returns one value for each next hop that leaves by the link `index`, or one for an unreachable route
+/// if it is 0.
 fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let (family, prefix_length, scope) = (header[0], header[1], header[6]);

@@ -50,9 +50,11 @@ fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
     if let RuleAction::Lookup(table) = rule.action {
         batch.u32(FRA_TABLE, table);
     }
-    // systemd-networkd deletes rules with any other protocol when it configures a link (`ManageForeignRoutingPolicyRules=`).
+    // systemd-networkd deletes rules with any other protocol when it configures a link
+    // (`ManageForeignRoutingPolicyRules=`).
     batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
-    // The mark only says which network the rule belongs to. With the mask 0 the kernel does not compare it with packets.
+    // The mark only says which network the rule belongs to. With the mask 0 the kernel does not compare it with
+    // packets.
     batch.u32(FRA_FWMARK, rule.network);
     batch.u32(FRA_FWMASK, 0);
 }

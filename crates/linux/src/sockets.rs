@@ -16,8 +16,8 @@ pub(crate) struct Sockets {
     /// Opened when it is first needed, because most calls of DEL do not need it.
     sandbox: Option<Netlink>,
     sandbox_netns: Option<SandboxNetns>,
-    /// Names and indexes of host links that this call has looked up or created. ADD finds the bridge of a new veth here,
-    /// without another request.
+    /// Names and indexes of host links that this call has looked up or created. ADD finds the bridge of a new veth
+    /// here, without another request.
     pub(crate) host_links: Vec<(String, u32)>,
 }
 
@@ -60,8 +60,8 @@ impl Sockets {
         }
     }
 
-    /// Runs `work` in a network namespace. Entering the sandbox costs two system calls, so the first time its socket is opened,
-    /// too.
+    /// Runs `work` in a network namespace. Entering the sandbox costs two system calls, so the first time its socket is
+    /// opened, too.
     pub(crate) fn run_in<T>(&mut self, netns: Netns, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         let sandbox = match netns {
             Netns::Host => return Ok(work()),
@@ -89,8 +89,8 @@ impl Sockets {
         Ok(answers.into_iter().next_back().unwrap_or(Ok(())))
     }
 
-    /// Requests one object. Returns `None` if the kernel answers with one of the errors in `absent`. `what` is the text for
-    /// other errors.
+    /// Requests one object. Returns `None` if the kernel answers with one of the errors in `absent`. `what` is the text
+    /// for other errors.
     pub(crate) fn get<T>(
         &mut self,
         netns: Netns,
@@ -108,8 +108,8 @@ impl Sockets {
         }
     }
 
-    /// Requests a list of objects (`NLM_F_DUMP`), as [`Netlink::dump_changing`] does. `parse` may return several objects for one
-    /// message. `what` is the text for errors.
+    /// Requests a list of objects (`NLM_F_DUMP`), as [`Netlink::dump_changing`] does. `parse` may return several
+    /// objects for one message. `what` is the text for errors.
     pub(crate) fn dump<T: PartialEq, I: IntoIterator<Item = T>>(
         &mut self,
         netns: Netns,

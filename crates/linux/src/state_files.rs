@@ -1,4 +1,5 @@
-//! State files ([`model::StateFiles`]) on this host. A new file gets its name after it was written, so it is never seen incomplete.
+//! State files ([`model::StateFiles`]) on this host. A new file gets its name after it was written, so it is never seen
+//! incomplete.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ fn temporary_path(folder: &str, name: &str) -> PathBuf {
     Path::new(folder).join(format!(".{name}.new"))
 }
 
-/// Writes a file without a name (`O_TMPFILE`) and links it to `path`. If the process is killed before that, nothing is left.
+/// Writes a file without a name (`O_TMPFILE`) and links it to `path`. If the process is killed before that, nothing is
+/// left.
 fn write_then_link(folder: &str, path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
     file.write_all(text.as_bytes())?;
@@ -29,8 +31,8 @@ fn write_then_link(folder: &str, path: &Path, text: &str) -> io::Result<()> {
     Ok(linkat(nix::fcntl::AT_FDCWD, nameless.as_str(), nix::fcntl::AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW)?)
 }
 
-/// Writes a file with a temporary name and renames it. Needed if the file system has no `O_TMPFILE`, and to replace an older
-/// file, which linkat(2) cannot do.
+/// Writes a file with a temporary name and renames it. Needed if the file system has no `O_TMPFILE`, and to replace an
+/// older file, which linkat(2) cannot do.
 fn write_then_rename(folder: &str, name: &str, path: &Path, text: &str) -> io::Result<()> {
     file::replace(path, &temporary_path(folder, name), text.as_bytes(), Access::Private, Durability::Volatile)
 }

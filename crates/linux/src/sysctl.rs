@@ -1,4 +1,5 @@
-//! Sysctls: files below `/proc/sys`. Those below `/proc/sys/net` belong to the network namespace of the thread that opens them.
+//! Sysctls: files below `/proc/sys`. Those below `/proc/sys/net` belong to the network namespace of the thread that
+//! opens them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

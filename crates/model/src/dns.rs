@@ -20,8 +20,8 @@ pub struct DnsEntry {
     pub addresses: Vec<IpAddr>,
     /// The addresses of the host in the network. Containers can ask there, too. None if the host has no address in it.
     pub servers: Vec<IpAddr>,
-    /// The DNS servers to which other questions are forwarded, if not to those of the host. `None` if they are not known, and those
-    /// that ADD has saved are right.
+    /// The DNS servers to which other questions are forwarded, if not to those of the host. `None` if they are not
+    /// known, and those that ADD has saved are right.
     pub forward: Option<Vec<IpAddr>>,
     /// The network has no route to the outside, so the server must not forward questions of its containers. A container
     /// could send data to the outside with them.
@@ -61,8 +61,8 @@ pub trait DnsServer {
     /// When the entries cannot be read.
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError>;
 
-    /// Removes the entry of an attachment. A missing one is no error. Ends the server if no container is left. `addresses` are those that
-    /// the container had, if they are known.
+    /// Removes the entry of an attachment. A missing one is no error. Ends the server if no container is left.
+    /// `addresses` are those that the container had, if they are known.
     ///
     /// # Errors
     /// When the entry cannot be removed, or the server does not end.

@@ -18,8 +18,8 @@ pub struct Context<'a> {
     pub can_use: &'a dyn Fn(Backend) -> bool,
     /// Links, addresses and routes of the host, for example to find the default interface.
     pub host: &'a dyn Host,
-    /// Sends a line of JSON to `overlay-agent` on this host, and returns its answer. An error means that the program does
-    /// not run.
+    /// Sends a line of JSON to `overlay-agent` on this host, and returns its answer. An error means that the program
+    /// does not run.
     pub overlay_agent: &'a dyn Fn(&str) -> io::Result<String>,
     /// Reads a file of the host.
     pub read_file: &'a dyn Fn(&Path) -> io::Result<String>,
@@ -32,8 +32,8 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// When its links are deleted.
     pub lifetime: LinkLifetime,
-    /// The host needs the network without an endpoint, too. So DEL of the last one and GC keep links and firewall rules. They are deleted
-    /// after the network's configuration, by `cnm network rm` or `cnm prune`.
+    /// The host needs the network without an endpoint, too. So DEL of the last one and GC keep links and firewall
+    /// rules. They are deleted after the network's configuration, by `cnm network rm` or `cnm prune`.
     pub stays: bool,
     /// Where the links of its endpoints are. What the endpoints share is deleted with the last of them.
     pub endpoint_links: EndpointLinks,
@@ -130,8 +130,8 @@ pub enum Isolation {
 
 /// Something that ADD needs from the host. STATUS checks it.
 ///
-/// If it is missing, ADD would fail (code 50), or ADD would succeed, but containers would have limited connectivity (code
-/// 51). Only `cnm status` asks for the second kind.
+/// If it is missing, ADD would fail (code 50), or ADD would succeed, but containers would have limited connectivity
+/// (code 51). Only `cnm status` asks for the second kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// This firewall backend can be used.
@@ -146,8 +146,8 @@ pub enum Need {
     Parent(String),
     /// If the host has a link of this name, it is up (otherwise code 51). ADD creates the link if it does not exist.
     NotDown(String),
-    /// A link of the host can have these addresses (otherwise code 50, or 51 if it has them already): no other link has one
-    /// of them, and the host would not lose its connection on another link.
+    /// A link of the host can have these addresses (otherwise code 50, or 51 if it has them already): no other link has
+    /// one of them, and the host would not lose its connection on another link.
     Addresses {
         /// Name of the link, which may not exist yet.
         link: String,

@@ -64,12 +64,13 @@ pub enum Intent {
         address: IpNet,
         /// Which connections are accepted.
         mode: Inbound,
-        /// With [`Inbound::HostPorts`]: interfaces of the host from which connections to published ports are also accepted at the
-        /// endpoint's own address.
+        /// With [`Inbound::HostPorts`]: interfaces of the host from which connections to published ports are also
+        /// accepted at the endpoint's own address.
         trusted: Vec<String>,
     },
     /// Accepts packets to and from the ingress addresses of containers on other hosts
-    /// ([`ingress_addresses`](crate::ingress_addresses)), if the host has redirected them there. Shared, always nftables.
+    /// ([`ingress_addresses`](crate::ingress_addresses)), if the host has redirected them there. Shared, always
+    /// nftables.
     Ingress {
         /// Name of the bridge.
         device: String,
@@ -152,7 +153,8 @@ pub enum VxlanSenders {
     },
 }
 
-/// The number of the layout of our tables in nf_tables. `overlay-agent` tells it, because it may still run after an upgrade.
+/// The number of the layout of our tables in nf_tables. `overlay-agent` tells it, because it may still run after an
+/// upgrade.
 pub const FIREWALL_LAYOUT: u32 = 2;
 
 /// Where `overlay-agent` answers other programs of this host.
@@ -237,8 +239,8 @@ pub trait Firewall {
     /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
-    /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and none
-    /// if the network [has outdated rules](Firewall::has_outdated_rules).
+    /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and
+    /// none if the network [has outdated rules](Firewall::has_outdated_rules).
     ///
     /// # Errors
     /// When the rules cannot be read.

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// The prefix length of the parts if the configuration has none: 256 parts of an IPv4 subnet, or fewer so that each has 14
-/// addresses; 65,536 parts of an IPv6 subnet.
+/// The prefix length of the parts if the configuration has none: 256 parts of an IPv4 subnet, or fewer so that each has
+/// 14 addresses; 65,536 parts of an IPv6 subnet.
 #[must_use]
 pub fn default_host_prefix(subnet: IpNet) -> u8 {
     match subnet {
@@ -14,8 +14,8 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
     }
 }
 
-/// The part of a subnet that a host takes if it is free. The last bits of the host's address are the number of the part: with parts
-/// of `/24`, 192.0.2.7 takes 10.94.7.0/24 of `10.94.0.0/16`.
+/// The part of a subnet that a host takes if it is free. The last bits of the host's address are the number of the
+/// part: with parts of `/24`, 192.0.2.7 takes 10.94.7.0/24 of `10.94.0.0/16`.
 ///
 /// `prefix` is the prefix length of the parts.
 #[must_use]

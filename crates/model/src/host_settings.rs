@@ -8,8 +8,8 @@ const ALIAS: usize = 255;
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
-/// They are in its alias, because the kernel moves a network card back to the host if the sandbox is deleted. DEL, GC or the next ADD
-/// finds it there and restores them.
+/// They are in its alias, because the kernel moves a network card back to the host if the sandbox is deleted. DEL, GC
+/// or the next ADD finds it there and restores them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSettings {
     /// Its name.

@@ -1,7 +1,8 @@
 //! Ports that are published on every host of an overlay (`ingress`).
 //!
-//! The host to which a client connects sends the packets to a container on another host. They keep the client's address. So that the
-//! answers come back to the same host, it has an address of its own for each such container: an *ingress address*.
+//! The host to which a client connects sends the packets to a container on another host. They keep the client's
+//! address. So that the answers come back to the same host, it has an address of its own for each such container: an
+//! *ingress address*.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,7 +10,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::Family;
 
-/// All IPv4 ingress addresses. They are reserved (RFC 1112, class E), so hardly any network has them, and Linux routes them.
+/// All IPv4 ingress addresses. They are reserved (RFC 1112, class E), so hardly any network has them, and Linux routes
+/// them.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
 /// All IPv6 ingress addresses: a random prefix (RFC 4193), with an IPv4 ingress address behind it.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
@@ -44,7 +46,8 @@ pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)
 }
 
-/// A container whose ports are published on every host. In its sandbox, packets to ingress addresses are redirected to its own.
+/// A container whose ports are published on every host. In its sandbox, packets to ingress addresses are redirected to
+/// its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
     /// Name of the link in the sandbox.

@@ -25,8 +25,8 @@ pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: us
     Ok(())
 }
 
-/// The addresses that the link `ifname` in the sandbox has, as the result of ADD lists them. Addresses without an interface belong to
-/// every link.
+/// The addresses that the link `ifname` in the sandbox has, as the result of ADD lists them. Addresses without an
+/// interface belong to every link.
 #[must_use]
 pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
     let is_own = |ip: &&Ip| {

@@ -1,5 +1,5 @@
-//! The trait of a Linux kernel that can be read and changed. `linux::Linux` is the real one, and `fake_kernel::FakeKernel`
-//! one for tests.
+//! The trait of a Linux kernel that can be read and changed. `linux::Linux` is the real one, and
+//! `fake_kernel::FakeKernel` one for tests.
 
 use std::net::IpAddr;
 
@@ -83,7 +83,8 @@ pub trait Kernel {
     /// When the kernel refuses the link. Then nothing was created.
     fn create(&mut self, spec: &LinkSpec) -> Result<CreatedLink, KernelError>;
 
-    /// Moves the link with this index from a network namespace into the other one, under the name `name`. The link is down afterwards.
+    /// Moves the link with this index from a network namespace into the other one, under the name `name`. The link is
+    /// down afterwards.
     ///
     /// # Errors
     /// `EEXIST` (17) if the name is taken there. Then nothing was changed.
@@ -174,8 +175,8 @@ pub trait Kernel {
     /// When the kernel does not list the addresses.
     fn all_addresses(&mut self, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError>;
 
-    /// Lists the IPv4 and IPv6 routes by the link with this index, of all tables except `local`. With the index 0, those of type
-    /// `unreachable`.
+    /// Lists the IPv4 and IPv6 routes by the link with this index, of all tables except `local`. With the index 0,
+    /// those of type `unreachable`.
     ///
     /// # Errors
     /// When the kernel does not list the routes.
@@ -241,7 +242,8 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have it. Also when it refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// In the sandbox, redirects packets to ingress addresses to the link's own addresses. Without addresses, it deletes that.
+    /// In the sandbox, redirects packets to ingress addresses to the link's own addresses. Without addresses, it
+    /// deletes that.
     ///
     /// # Errors
     /// When the kernel refuses the rules.

@@ -19,11 +19,11 @@ impl Mac {
         Self(random)
     }
 
-    /// Derives a MAC address from an IP address. A container that gets the IP address later has the same MAC address, so
-    /// the ARP entries of its neighbours stay valid.
+    /// Derives a MAC address from an IP address. A container that gets the IP address later has the same MAC address,
+    /// so the ARP entries of its neighbours stay valid.
     ///
-    /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `06` and a hash of
-    /// the address: the addresses of two hosts of an overlay differ only in the middle.
+    /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `06`
+    /// and a hash of the address: the addresses of two hosts of an overlay differ only in the middle.
     #[must_use]
     pub fn of_ip(address: IpAddr) -> Self {
         match address {

@@ -111,8 +111,8 @@ impl Owner {
         self.host_link().replacen("veth", "cnm.", 1)
     }
 
-    /// The metric of this attachment's routes that are not deleted with its link: the host's (`hostAccess` of macvlan), and
-    /// those of type `unreachable`. DEL finds the routes by it.
+    /// The metric of this attachment's routes that are not deleted with its link: the host's (`hostAccess` of macvlan),
+    /// and those of type `unreachable`. DEL finds the routes by it.
     ///
     /// It is at least 2^30, which the kernel and administrators do not use. With 200 attachments to a network, the
     /// probability that two have the same is about 1 in 50,000.
@@ -182,7 +182,8 @@ impl Owner {
         cut(text, ALIAS)
     }
 
-    /// The attachment whose alias is that of [`Owner::alias`]. `None` for other aliases, and if the names were too long.
+    /// The attachment whose alias is that of [`Owner::alias`]. `None` for other aliases, and if the names were too
+    /// long.
     #[must_use]
     pub fn of_alias(alias: &str) -> Option<Self> {
         let (_, names) = alias.split_once("] net: ")?;

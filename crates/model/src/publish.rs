@@ -17,8 +17,8 @@ pub struct Publication {
     pub device: Option<String>,
     /// The ports, in the order of the configuration.
     pub ports: Vec<PublishedPort>,
-    /// The endpoint has a default route by this network. If a container has published a port on several networks, packets from outside
-    /// go to the first one with a default route, because it answers there.
+    /// The endpoint has a default route by this network. If a container has published a port on several networks,
+    /// packets from outside go to the first one with a default route, because it answers there.
     pub has_default_route: bool,
     /// Which packets to the endpoint get the host's address as source.
     pub masquerade: Hairpin,

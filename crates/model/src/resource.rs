@@ -12,7 +12,8 @@ use crate::{
 pub enum SharedResource {
     /// A link.
     Link(LinkSpec),
-    /// A link that the administrator has created: a bridge with a LAN behind it, or a VRF. Nothing changes or deletes it.
+    /// A link that the administrator has created: a bridge with a LAN behind it, or a VRF. Nothing changes or deletes
+    /// it.
     Unmanaged {
         /// Its name.
         name: String,

@@ -75,8 +75,8 @@ impl Route {
         matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), 1024))
     }
 
-    /// A route of last resort, which refuses packets to a subnet while no other route leads there. Without it, the default route would
-    /// send them.
+    /// A route of last resort, which refuses packets to a subnet while no other route leads there. Without it, the
+    /// default route would send them.
     #[must_use]
     pub fn unreachable(network: &str, subnet: IpNet) -> Self {
         Self { priority: last_resort_metric(network), ..Self::new(subnet.trunc(), None) }
@@ -89,8 +89,8 @@ impl Route {
     }
 }
 
-/// The metric of a network's routes of last resort, by which they are found again. It is in the upper half of all metrics, behind those of
-/// the kernel and of administrators.
+/// The metric of a network's routes of last resort, by which they are found again. It is in the upper half of all
+/// metrics, behind those of the kernel and of administrators.
 fn last_resort_metric(network: &str) -> u32 {
     network_group(network) | 1 << 31
 }

@@ -73,8 +73,8 @@ impl RoutingRule {
         to_host.chain(to_subnets).chain(to_others).collect()
     }
 
-    /// The rules for a device that leads to other hosts, whose addresses are in `subnet`: only this host and the other hosts send packets to
-    /// them, and the other hosts reach nothing else.
+    /// The rules for a device that leads to other hosts, whose addresses are in `subnet`: only this host and the other
+    /// hosts send packets to them, and the other hosts reach nothing else.
     #[must_use]
     pub fn of_tunnels(device: &str, subnet: IpNet) -> Vec<Self> {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };

@@ -14,8 +14,8 @@ pub struct SourceRouting {
     pub link: String,
     /// Its addresses.
     pub sources: Vec<Source>,
-    /// The routing table of all addresses. Its routes are not changed. `None`: each address gets an unused table, into which the
-    /// routes of the link are moved.
+    /// The routing table of all addresses. Its routes are not changed. `None`: each address gets an unused table, into
+    /// which the routes of the link are moved.
     pub table: Option<u32>,
     /// The routes that stay in the table `main`, too.
     pub kept: KeptRoutes,
@@ -41,7 +41,8 @@ pub struct Source {
     pub gateway: Option<IpAddr>,
 }
 
-/// A policy routing rule of the sandbox: packets from one address are routed by a table, `ip rule add from 10.1.2.3 lookup 100`.
+/// A policy routing rule of the sandbox: packets from one address are routed by a table, `ip rule add from 10.1.2.3
+/// lookup 100`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SourceRule {
     /// The address.

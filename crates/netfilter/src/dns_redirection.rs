@@ -1,4 +1,5 @@
-//! Redirects the DNS questions of a sandbox to the sockets of `cnm-resolver` in it. So port 53 is free for a DNS server in the container.
+//! Redirects the DNS questions of a sandbox to the sockets of `cnm-resolver` in it. So port 53 is free for a DNS server
+//! in the container.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -31,7 +32,8 @@ static V6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Po
 pub struct DnsRedirection(#[expect(dead_code, reason = "it is closed when this value is dropped")] Nft);
 
 impl DnsRedirection {
-    /// Redirects questions to exactly these addresses to `port` of the loopback device. Without addresses, nothing is left.
+    /// Redirects questions to exactly these addresses to `port` of the loopback device. Without addresses, nothing is
+    /// left.
     ///
     /// # Errors
     /// If the kernel refuses it.

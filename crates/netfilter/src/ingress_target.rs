@@ -1,13 +1,14 @@
 //! Redirects packets to ingress addresses in the sandbox of a container to its own address.
 //!
-//! The container answers from the ingress address, because connection tracking changes the source back. So its host sees which host has
-//! redirected the connection.
+//! The container answers from the ingress address, because connection tracking changes the source back. So its host
+//! sees which host has redirected the connection.
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
 use crate::wire::{Expression, Hook, Nft, Question, Rule, Step, Table, TableFamily};
 
-/// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
+/// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its
+/// own.
 fn table(link: &str) -> Table {
     Table::read(TableFamily::Inet, format!("cnm-ingress-{link}"))
 }

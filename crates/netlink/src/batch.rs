@@ -28,8 +28,8 @@ impl Batch {
 
     /// Begins a message and returns its sequence number. Attributes that are added until the next call belong to it.
     ///
-    /// `kind` is `nlmsg_type`, for example `RTM_NEWLINK`. `NLM_F_REQUEST` is always set. `header` is the fixed header of the
-    /// netlink family, for example `struct ifinfomsg`.
+    /// `kind` is `nlmsg_type`, for example `RTM_NEWLINK`. `NLM_F_REQUEST` is always set. `header` is the fixed header
+    /// of the netlink family, for example `struct ifinfomsg`.
     pub fn message(&mut self, kind: u16, flags: u16, header: &[u8]) -> u32 {
         let sequence = self.next;
         self.next = self.next.wrapping_add(1);
@@ -107,7 +107,8 @@ impl Batch {
         self.attribute(kind, &bytes);
     }
 
-    /// Adds a nested attribute (`NLA_F_NESTED`). `fill` adds the attributes in it, after a fixed header if it needs one.
+    /// Adds a nested attribute (`NLA_F_NESTED`). `fill` adds the attributes in it, after a fixed header if it needs
+    /// one.
     pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&0u16.to_ne_bytes());

@@ -1,8 +1,8 @@
 //! Netlink sockets, and encoding and decoding of netlink messages (RFC 3549, `linux/netlink.h`).
 //!
-//! `linux` uses it for rtnetlink, `netfilter` for nf_tables and connection tracking. To change something, begin a [`Batch`]
-//! with [`Netlink::batch`], add messages and attributes, and send it with [`Netlink::exchange`]. To read one object, use
-//! [`Netlink::ask`]; to list objects, [`Netlink::dump`].
+//! `linux` uses it for rtnetlink, `netfilter` for nf_tables and connection tracking. To change something, begin a
+//! [`Batch`] with [`Netlink::batch`], add messages and attributes, and send it with [`Netlink::exchange`]. To read one
+//! object, use [`Netlink::ask`]; to list objects, [`Netlink::dump`].
 
 #![forbid(unsafe_code)]
 

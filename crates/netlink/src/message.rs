@@ -35,7 +35,8 @@ impl<'a> Message<'a> {
         Attributes { bytes: self.payload.get(aligned(header)..).unwrap_or_default() }
     }
 
-    /// The fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter than the header.
+    /// The fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter than the
+    /// header.
     pub fn parts(&self, kind: u16, header: usize) -> Option<(&'a [u8], Attributes<'a>)> {
         let bytes = self.payload.get(..header).filter(|_| self.kind == kind)?;
         Some((bytes, self.attributes(header)))

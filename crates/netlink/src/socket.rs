@@ -18,10 +18,11 @@ pub const GENERIC: isize = protocols::NETLINK_GENERIC;
 /// `NETLINK_NETFILTER`.
 pub const NETFILTER: isize = protocols::NETLINK_NETFILTER;
 
-/// Size of the buffer for received datagrams. The kernel sends at most 32 KiB at once, or one object that is larger: a link can
-/// have alternative names of 64 KiB.
+/// Size of the buffer for received datagrams. The kernel sends at most 32 KiB at once, or one object that is larger: a
+/// link can have alternative names of 64 KiB.
 const RECEIVE_BUFFER: usize = 72 * 1024;
-/// How much the kernel may send before it is read. All answers to one send must fit, because the kernel drops the others.
+/// How much the kernel may send before it is read. All answers to one send must fit, because the kernel drops the
+/// others.
 const SOCKET_BUFFER: usize = 1 << 20;
 /// How often [`Netlink::dump`] tries again if objects change while the kernel lists them.
 const DUMP_TRIES: usize = 10;
@@ -73,8 +74,8 @@ impl Netlink {
         self.sequence = batch.next;
         let sent = match self.socket.send(&batch.bytes, 0) {
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                // The batch is larger than the send buffer. Ignore EPERM: only root on the host may exceed net.core.wmem_max,
-                // and the next send returns the error for others.
+                // The batch is larger than the send buffer. Ignore EPERM: only root on the host may exceed
+                // net.core.wmem_max, and the next send returns the error for others.
                 let _ = setsockopt(&self.socket, SndBufForce, &batch.bytes.len());
                 self.socket.send(&batch.bytes, 0)?
             }
@@ -85,7 +86,8 @@ impl Netlink {
 
     /// Reads the next datagram of an answer, and calls `each` for its messages, until it returns `false`.
     ///
-    /// The kernel answers within send(2), and continues a list within recv(2). So if there is no datagram, none will come.
+    /// The kernel answers within send(2), and continues a list within recv(2). So if there is no datagram, none will
+    /// come.
     ///
     /// # Errors
     /// If there is none, because the kernel has dropped it.
@@ -93,8 +95,8 @@ impl Netlink {
         if self.receive_now(each)? { Ok(()) } else { Err(no_answer()) }
     }
 
-    /// Reads one datagram if one has arrived, and calls `each` for its messages, until it returns `false`. Returns whether one
-    /// had arrived.
+    /// Reads one datagram if one has arrived, and calls `each` for its messages, until it returns `false`. Returns
+    /// whether one had arrived.
     ///
     /// # Errors
     /// `ENOBUFS` if the kernel has dropped messages because the buffer was full. Then all others are dropped, too.
@@ -126,7 +128,8 @@ impl Netlink {
 
     /// Sends a batch and returns one answer for each message, in order. All messages must have [`flags::ACK`].
     ///
-    /// Without privileges, netfilter refuses only the first message and reads no other one, so this is the answer to all.
+    /// Without privileges, netfilter refuses only the first message and reads no other one, so this is the answer to
+    /// all.
     ///
     /// Calls `each` for the objects that the kernel sends back ([`flags::ECHO`]).
     pub fn exchange(
@@ -187,8 +190,8 @@ impl Netlink {
         Ok(answer.unwrap_or(Ok(None)))
     }
 
-    /// Requests a list of objects. `fill` adds the message, with [`flags::DUMP`]. `each` gets every object and adds it to the
-    /// result.
+    /// Requests a list of objects. `fill` adds the message, with [`flags::DUMP`]. `each` gets every object and adds it
+    /// to the result.
     ///
     /// Begins again if objects change while the kernel lists them.
     ///
@@ -208,10 +211,11 @@ impl Netlink {
         Err(Refusal { errno: libc::EINTR, message: format!("the list changed during each of {DUMP_TRIES} dumps") })
     }
 
-    /// Requests a list of objects like [`Netlink::dump`], also if they change all the time, like the links of a busy host.
+    /// Requests a list of objects like [`Netlink::dump`], also if they change all the time, like the links of a busy
+    /// host.
     ///
-    /// A dump that the kernel reports as incomplete (`NLM_F_DUMP_INTR`) is repeated. If each of them is incomplete, the result has the objects
-    /// of all: some may have been deleted meanwhile, and a changed object may be there twice.
+    /// A dump that the kernel reports as incomplete (`NLM_F_DUMP_INTR`) is repeated. If each of them is incomplete, the
+    /// result has the objects of all: some may have been deleted meanwhile, and a changed object may be there twice.
     ///
     /// # Errors
     /// The kernel's error.
@@ -232,7 +236,8 @@ impl Netlink {
         Ok(merged)
     }
 
-    /// Calls `each` for every object of one dump. Returns `false` if objects have changed meanwhile (`NLM_F_DUMP_INTR`).
+    /// Calls `each` for every object of one dump. Returns `false` if objects have changed meanwhile
+    /// (`NLM_F_DUMP_INTR`).
     ///
     /// Not generic, so that the executable has it only once and not for every kind of object.
     fn dump_once(

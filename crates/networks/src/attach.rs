@@ -41,7 +41,8 @@ impl<'a> Connector<'a> {
         Ok(())
     }
 
-    /// Calls ADD and saves its result, orders the sandbox's default routes, and returns what `finish` makes of the result.
+    /// Calls ADD and saves its result, orders the sandbox's default routes, and returns what `finish` makes of the
+    /// result.
     ///
     /// # Errors
     /// Any failure, also of `finish`. Then everything that was done is undone.

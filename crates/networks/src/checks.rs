@@ -30,7 +30,8 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
     Error::config(format!("network {name} exists already")).with_details(details)
 }
 
-/// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists without them.
+/// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists
+/// without them.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     fn bridge(network: &NetworkConfig) -> Option<&str> {
         Node::root(&network.plugins[0].conf).text("bridge").ok().flatten()
@@ -47,7 +48,8 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
     }
 }
 
-/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger than the burst.
+/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger
+/// than the burst.
 pub fn check_bursts(conflist: &Value) -> Result<(), NetworkError> {
     /// The header of an Ethernet frame with a VLAN tag, bytes.
     const HEADER: u64 = 18;
@@ -92,8 +94,8 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 
 /// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
 ///
-/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker, subnets of a
-/// family that is switched off are not used.
+/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker,
+/// subnets of a family that is switched off are not used.
 ///
 /// # Errors
 /// If a subnet is used, or there is no free one.
@@ -111,7 +113,8 @@ pub fn complete_subnets(
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
-    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the host's LAN.
+    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the
+    // host's LAN.
     if driver.has_ports() {
         used.extend(subnets::of_host()?);
     }

@@ -1,4 +1,5 @@
-//! Asks `overlay-agent` how the other hosts define an overlay, so that the same command creates the same network on each host.
+//! Asks `overlay-agent` how the other hosts define an overlay, so that the same command creates the same network on
+//! each host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +28,8 @@ struct Answer {
     network: Option<SharedNetwork>,
 }
 
-/// Takes over what the user has not chosen from the definition of the network on other hosts. Does nothing if no host has it, or the
-/// agent does not run.
+/// Takes over what the user has not chosen from the definition of the network on other hosts. Does nothing if no host
+/// has it, or the agent does not run.
 pub fn take_over(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;

@@ -85,8 +85,8 @@ pub fn connect(
 /// The first part of the names of interfaces, if the network has no other.
 const DEFAULT_PREFIX: &str = "eth";
 
-/// Chooses the name of the interface: that of `--ifname`, that by which the sandbox is already connected to the network, or the first
-/// of eth0, eth1, … that does not exist. The network can have another `prefix` than `eth`.
+/// Chooses the name of the interface: that of `--ifname`, that by which the sandbox is already connected to the
+/// network, or the first of eth0, eth1, … that does not exist. The network can have another `prefix` than `eth`.
 fn choose_ifname(target: &Target<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
     let saved = target.find_attachments(attachments);
     match target.selector.ifname.as_ref().or(saved.first().map(|saved| &saved.ifname)) {
@@ -120,7 +120,8 @@ fn check_none(
         .with_details(format!("disconnect it first with `cnm disconnect {other} {sandbox}`")))
 }
 
-/// Checks that the addresses on the command line are in a subnet of the network, and no container on this host has them.
+/// Checks that the addresses on the command line are in a subnet of the network, and no container on this host has
+/// them.
 fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attachment]) -> Result<(), Error> {
     let (name, subnets) = (&network.name, network.ip_subnets());
     for ip in ips {
@@ -137,7 +138,8 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
     Ok(())
 }
 
-/// Adds the addresses and names of the command line to the settings for the plugins. `name` is the name of the container.
+/// Adds the addresses and names of the command line to the settings for the plugins. `name` is the name of the
+/// container.
 fn add_settings(
     network: &NetworkConfig,
     options: &ConnectOptions,
@@ -202,10 +204,11 @@ fn add_settings(
     Ok(())
 }
 
-/// Checks that an interface does not belong to the attachment `earlier`, or detaches it if its interface no longer exists, for example
-/// after a reboot.
+/// Checks that an interface does not belong to the attachment `earlier`, or detaches it if its interface no longer
+/// exists, for example after a reboot.
 ///
-/// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed ADD is undone.
+/// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed
+/// ADD is undone.
 fn remove_earlier_attachment(
     connector: &mut Connector<'_>,
     target: &Target<'_>,
@@ -243,8 +246,8 @@ pub struct DisconnectOptions {
 /// Calls DEL, also if the sandbox is not connected. Returns the attachment, and whether it was saved.
 ///
 /// # Errors
-/// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that the
-/// command can be repeated.
+/// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that
+/// the command can be repeated.
 pub fn disconnect(
     runtime: &Runtime,
     selector: &Selector,

@@ -31,7 +31,8 @@ pub struct Choices {
 /// Whether a network with these choices and options can have an option.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
-/// The options that not every network of a driver can have, by their first names. The other networks do not get the default.
+/// The options that not every network of a driver can have, by their first names. The other networks do not get the
+/// default.
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
@@ -72,8 +73,8 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    /// Adds `defaults` to the `options` of the user, except those that have a value under one of their names, and those that the network
-    /// cannot have.
+    /// Adds `defaults` to the `options` of the user, except those that have a value under one of their names, and those
+    /// that the network cannot have.
     pub fn add(choices: &Choices, options: &mut OptionValues, mut defaults: OptionValues) -> Self {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {

@@ -1,4 +1,5 @@
-//! The options of `cnm connect` that change the network's configuration for one container: `--driver-opt` and `--gw-priority`.
+//! The options of `cnm connect` that change the network's configuration for one container: `--driver-opt` and
+//! `--gw-priority`.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;

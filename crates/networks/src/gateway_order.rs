@@ -1,7 +1,7 @@
 //! Which network is the gateway of a container that has several: the one with the highest `--gw-priority`.
 //!
-//! Each network adds a default route, and the kernel takes the one with the lowest metric. A network is connected with a metric behind
-//! all others. So only metrics have to be raised, which CHECK accepts.
+//! Each network adds a default route, and the kernel takes the one with the lowest metric. A network is connected with
+//! a metric behind all others. So only metrics have to be raised, which CHECK accepts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +27,8 @@ pub(crate) struct GatewayOrder<'a> {
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// The order in the sandbox of `attachment`. `all` are the attachments of the host. `None` if no network has a priority there.
+    /// The order in the sandbox of `attachment`. `all` are the attachments of the host. `None` if no network has a
+    /// priority there.
     pub(crate) fn of(attachment: &'a Attachment, all: &'a [Attachment]) -> Option<Self> {
         let sandbox = Sandbox::at(&attachment.netns);
         let others = all.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
@@ -49,8 +50,8 @@ impl<'a> GatewayOrder<'a> {
         Ok(links)
     }
 
-    /// Describes a default route of another network that is on the wrong side of the attachment's own one. Routes by other interfaces,
-    /// such as a VPN in the container, do not count.
+    /// Describes a default route of another network that is on the wrong side of the attachment's own one. Routes by
+    /// other interfaces, such as a VPN in the container, do not count.
     ///
     /// # Errors
     /// If the kernel does not list the routes.

@@ -1,6 +1,7 @@
 //! Whether the host has the addresses that a network uses for outgoing packets and published ports.
 //!
-//! Plugins do not check that: an address may move between hosts, and a container runtime replaces containers whose CHECK fails.
+//! Plugins do not check that: an address may move between hosts, and a container runtime replaces containers whose
+//! CHECK fails.
 
 use cni::json::Node;
 use cni::{Code, Error};

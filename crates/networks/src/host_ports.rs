@@ -1,6 +1,7 @@
 //! Whether a program of the host uses a port that `cnm connect` publishes.
 //!
-//! Plugins do not look for such programs: podman and nerdctl hold the ports with sockets of their own before they call them.
+//! Plugins do not look for such programs: podman and nerdctl hold the ports with sockets of their own before they call
+//! them.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -13,8 +14,8 @@ use serde_json::Value;
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
 
-/// Fails if a program listens on one of the ports in `portMappings`. `default` is the address of those without `hostIP`, if the network has
-/// one.
+/// Fails if a program listens on one of the ports in `portMappings`. `default` is the address of those without
+/// `hostIP`, if the network has one.
 ///
 /// # Errors
 /// The port, and how to find the program.
@@ -55,8 +56,8 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>) -> Res
     Ok(())
 }
 
-/// The addresses at which a port without `hostIP` is published: those of the host, and 127.0.0.1. Other loopback addresses belong to
-/// programs of the host.
+/// The addresses at which a port without `hostIP` is published: those of the host, and 127.0.0.1. Other loopback
+/// addresses belong to programs of the host.
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];

@@ -37,8 +37,8 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports without a
-/// container. Does nothing if it has one, or if the network was removed since it was read.
+/// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports
+/// without a container. Does nothing if it has one, or if the network was removed since it was read.
 ///
 /// An empty sandbox is connected for a moment. The links and rules stay.
 ///

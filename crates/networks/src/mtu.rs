@@ -1,7 +1,7 @@
 //! The MTU of new bridge networks: that of the way out, like podman's own networks.
 //!
-//! With 1500, transfers of rootless podman take ten times as long as with the 65520 of its way out. Behind a VPN, packets of 1500 bytes
-//! are too large.
+//! With 1500, transfers of rootless podman take ten times as long as with the 65520 of its way out. Behind a VPN,
+//! packets of 1500 bytes are too large.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,8 +16,8 @@ const OUTSIDE: [IpAddr; 2] =
 /// The MTU that the kernel chooses for a bridge and a veth pair.
 pub(crate) const DEFAULT: u32 = 1500;
 
-/// Chooses the MTU in the configuration of a bridge network if it is `unset`: that of the network's containers, or that of the way out
-/// if there are none.
+/// Chooses the MTU in the configuration of a bridge network if it is `unset`: that of the network's containers, or that
+/// of the way out if there are none.
 pub fn choose(plugin: &mut Value, unset: &Value) {
     if plugin["type"] != "bridge" || plugin["mtu"] != *unset {
         return;

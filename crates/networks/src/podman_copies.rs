@@ -1,4 +1,5 @@
-//! Copies of podman's overlays. podman does not report its drivers when it removes a network, so `cnm repair` finds that out by them.
+//! Copies of podman's overlays. podman does not report its drivers when it removes a network, so `cnm repair` finds
+//! that out by them.
 //!
 //! systemd runs it whenever podman's directory of networks changes (`cnm-ingress.path`).
 
@@ -35,7 +36,8 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// The copies of networks that are not among `overlays` any more, or that were created again with other links or subnets.
+/// The copies of networks that are not among `overlays` any more, or that were created again with other links or
+/// subnets.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten().map(|entry| entry.path());
     let read = |file: PathBuf| {

@@ -88,8 +88,8 @@ fn address_after(subnet: IpNet) -> Option<IpAddr> {
     }
 }
 
-/// The subnet of an overlay for which the user has chosen none. It follows from the network's name, so that it is the same on each
-/// host.
+/// The subnet of an overlay for which the user has chosen none. It follows from the network's name, so that it is the
+/// same on each host.
 pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
     let digest = Sha256::digest(network);
     let number = u32::from_be_bytes([digest[4], digest[5], digest[6], digest[7]]);
@@ -98,7 +98,8 @@ pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
     Ipv4Net::new_assert(Ipv4Addr::from_bits(address), OVERLAY_PREFIX).into()
 }
 
-/// A unique local IPv6 subnet (RFC 4193). It follows from the network's name, so that it is the same on each host of an overlay.
+/// A unique local IPv6 subnet (RFC 4193). It follows from the network's name, so that it is the same on each host of an
+/// overlay.
 pub(crate) fn derived_ula(network: &str) -> IpNet {
     let digest = Sha256::digest(network);
     let mut address = [0; 16];

@@ -41,7 +41,8 @@ pub fn is_internal(network: &NetworkConfig) -> bool {
     Node::root(&network.plugins[0].conf).flag("internal").unwrap_or_default()
 }
 
-/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not report, as with DHCP, it is IPv4.
+/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not report, as
+/// with DHCP, it is IPv4.
 pub fn has_family(network: &NetworkConfig, v6: bool) -> bool {
     let mut subnets = network.ip_subnets();
     let ipam = json!(network.ipam().map(|ipam| ipam.value()));

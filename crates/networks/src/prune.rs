@@ -1,8 +1,9 @@
 //! Removes what belongs to deleted sandboxes, for `cnm prune` and `cnm network rm`.
 //!
-//! First calls DEL for each attachment whose sandbox is deleted, then GC of the plugins. GC removes everything of the attachments that
-//! are not in its list. So these are listed: the attachments that runtimes have saved, and those that exist in the kernel. If the
-//! configuration of a network was deleted, there is no plugin to call, so the links that the plugins of cnm created for it are deleted here.
+//! First calls DEL for each attachment whose sandbox is deleted, then GC of the plugins. GC removes everything of the
+//! attachments that are not in its list. So these are listed: the attachments that runtimes have saved, and those that
+//! exist in the kernel. If the configuration of a network was deleted, there is no plugin to call, so the links that
+//! the plugins of cnm created for it are deleted here.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -204,8 +205,8 @@ impl<'a> Pruner<'a> {
         Ok(Self { runtime, options, attachments: runtime.attachments()?, connected })
     }
 
-    /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm` has connected
-    /// since the attachments were read.
+    /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm`
+    /// has connected since the attachments were read.
     fn with_lock(
         runtime: &'a Runtime,
         options: &'a PruneOptions,
@@ -235,8 +236,8 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let kind = &plugin.kind;
-            // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins of cnm, but not those
-            // of others.
+            // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins
+            // of cnm, but not those of others.
             if network.disable_gc && self.runtime.keys_of(kind).is_none() {
                 notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
                 continue;
@@ -257,8 +258,8 @@ impl<'a> Pruner<'a> {
         report.or_errors(&errors)
     }
 
-    /// Prunes a network whose configuration was deleted: uses the configurations that are saved with the attachments, and deletes the
-    /// links that the network's endpoints shared.
+    /// Prunes a network whose configuration was deleted: uses the configurations that are saved with the attachments,
+    /// and deletes the links that the network's endpoints shared.
     pub(crate) fn prune_without_configuration(&self, name: &str) -> Result<Report, Error> {
         let mut report = Report::new(name);
         report.note = Some("its configuration was deleted".into());
@@ -316,8 +317,8 @@ impl<'a> Pruner<'a> {
 
     /// The value of `cni.dev/valid-attachments`.
     ///
-    /// An attachment that `--keep` names may belong to a runtime that saves its results elsewhere. If its interface is not named, it
-    /// is probably `eth0`.
+    /// An attachment that `--keep` names may belong to a runtime that saves its results elsewhere. If its interface is
+    /// not named, it is probably `eth0`.
     fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
         let saved = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
         let is_saved = |keep: &&Keep| saved.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));

@@ -3,7 +3,8 @@
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-/// The keys that come first in JSON for people: those of CNI configurations, and those of `docker network inspect` in its order.
+/// The keys that come first in JSON for people: those of CNI configurations, and those of `docker network inspect` in
+/// its order.
 const FIRST_KEYS: [&str; 19] = [
     "cniVersion",
     "cniVersions",

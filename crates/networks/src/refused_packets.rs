@@ -9,8 +9,9 @@ use system::process::is_root;
 
 use libcni::configuration::{NetworkConfig, Plugin};
 
-/// Fails if another program drops forwarded packets of a network that has no accept rules: it has neither the plugin `firewall` nor a
-/// gateway mode. Like the reference plugins, those of cnm create none then, because an administrator may rely on that.
+/// Fails if another program drops forwarded packets of a network that has no accept rules: it has neither the plugin
+/// `firewall` nor a gateway mode. Like the reference plugins, those of cnm create none then, because an administrator
+/// may rely on that.
 ///
 /// # Errors
 /// The chain that drops them, and what to add to the configuration.

@@ -55,8 +55,8 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
         .with_details(format!("remove it with `{command} network rm {name}`")))
 }
 
-/// Removes a network: its file, its links and its saved addresses. `force` disconnects its containers first. The caller has the lock of the configurations. Returns what belonged to
-/// deleted containers.
+/// Removes a network: its file, its links and its saved addresses. `force` disconnects its containers first. The caller
+/// has the lock of the configurations. Returns what belonged to deleted containers.
 ///
 /// # Errors
 /// If a container is connected and `force` is not set.
@@ -73,7 +73,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     }
 
     let options = PruneOptions { all: force, ..PruneOptions::default() };
-    // `disableGC` protects the containers of a network from GC, but here there are none, or they are to be disconnected.
+    // `disableGC` protects the containers of a network from GC, but here there are none, or they are to be
+    // disconnected.
     let pruned = Pruner::new(runtime, &options)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
     let pruned = match pruned {
         // No container can be connected to a network whose configuration is invalid.
@@ -89,7 +90,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     system::file::remove(&network.file)
         .map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", network.file.display())))?;
     if let Some(SharedNetwork { vni, .. }) = cluster::definition(network) {
-        // `overlay-agent` notices it, and releases this host's subnet. Ignore errors: the file exists only with an agent.
+        // `overlay-agent` notices it, and releases this host's subnet. Ignore errors: the file exists only with an
+        // agent.
         for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER] {
             let _ = fs::remove_file(Path::new(directory).join(format!("{vni}.json")));
         }

@@ -80,8 +80,8 @@ fn check_driver(name: &str) -> Result<(), Error> {
     Err(Error::config(format!("{FILE}: default-network-opts: there is no driver {name}")).with_details(advice))
 }
 
-/// The options in a value of the file. In TOML, a name with dots and without quotes is a table in a table. Docker has only texts; numbers and
-/// booleans are accepted, too.
+/// The options in a value of the file. In TOML, a name with dots and without quotes is a table in a table. Docker has
+/// only texts; numbers and booleans are accepted, too.
 fn flatten(name: &str, value: &Value) -> Vec<(String, String)> {
     match value {
         Value::Object(table) => {

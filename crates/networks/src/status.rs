@@ -25,7 +25,8 @@ pub fn status(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error>
     Ok(has_status)
 }
 
-/// Calls STATUS of the plugins. Returns `false` if one of them was not called, because it does not have STATUS, or without root.
+/// Calls STATUS of the plugins. Returns `false` if one of them was not called, because it does not have STATUS, or
+/// without root.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready.
@@ -47,8 +48,8 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     Ok(all_called)
 }
 
-/// The configuration for GC or STATUS, which CNI has since 1.1.0. If the network has a lower version, the plugin gets 1.1.0
-/// nevertheless. `None` if the plugin does not support that, or its IPAM plugin, which it calls.
+/// The configuration for GC or STATUS, which CNI has since 1.1.0. If the network has a lower version, the plugin gets
+/// 1.1.0 nevertheless. `None` if the plugin does not support that, or its IPAM plugin, which it calls.
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.

@@ -13,7 +13,8 @@ use model::{Kernel, Netns};
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
 
-/// Routes with a shorter prefix are ignored: they are default routes, or replace one, like the route to 0.0.0.0/1 of a VPN.
+/// Routes with a shorter prefix are ignored: they are default routes, or replace one, like the route to 0.0.0.0/1 of a
+/// VPN.
 const MIN_ROUTE_PREFIX: u8 = 4;
 
 /// A subnet that is used.
@@ -30,7 +31,8 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
     used.iter().find(|other| other.subnet.contains(subnet) || subnet.contains(&other.subnet))
 }
 
-/// The subnets of all networks: `networks`, those of nerdctl in directories of `directory`, and those of podman if it uses netavark.
+/// The subnets of all networks: `networks`, those of nerdctl in directories of `directory`, and those of podman if it
+/// uses netavark.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&in_directories(directory)) {

@@ -44,7 +44,8 @@ pub(crate) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file names.
+    /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file
+    /// names.
     ///
     /// # Errors
     /// If a name is not valid.
@@ -71,8 +72,8 @@ impl<'a> Target<'a> {
         Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
     }
 
-    /// Checks that the container still runs, by its interface. The saved path of its network namespace may contain the id of a process
-    /// that has ended, and that now belongs to another process.
+    /// Checks that the container still runs, by its interface. The saved path of its network namespace may contain the
+    /// id of a process that has ended, and that now belongs to another process.
     ///
     /// # Errors
     /// Code 3 if the namespace does not have the container's interface.
@@ -103,7 +104,8 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Finds the attachments of this sandbox to the network: by its container id, or by its path if another runtime has attached it.
+    /// Finds the attachments of this sandbox to the network: by its container id, or by its path if another runtime has
+    /// attached it.
     pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
         let is_here = |attachment: &&Attachment| {
             attachment.network == self.network
@@ -115,7 +117,8 @@ impl<'a> Target<'a> {
         selected
     }
 
-    /// Finds the attachment of an interface of this sandbox to any network. An attachment to the network of the command comes first.
+    /// Finds the attachment of an interface of this sandbox to any network. An attachment to the network of the command
+    /// comes first.
     pub(crate) fn find_by_interface<'b>(&self, attachments: &'b [Attachment], ifname: &str) -> Option<&'b Attachment> {
         let is_here = |other: &&Attachment| {
             other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
@@ -126,8 +129,9 @@ impl<'a> Target<'a> {
     /// Finds the saved attachment that the command line means. `command` is for the error message.
     ///
     /// # Errors
-    /// Code 3 if the sandbox is connected to the network only by other interfaces, or by several and the command line names none.
-    /// DEL of the wrong interface could remove parts of the others, because some plugins use only the container id.
+    /// Code 3 if the sandbox is connected to the network only by other interfaces, or by several and the command line
+    /// names none. DEL of the wrong interface could remove parts of the others, because some plugins use only the
+    /// container id.
     pub(crate) fn find_attachment(
         &self,
         attachments: &[Attachment],

@@ -1,5 +1,5 @@
-//! Warnings about unknown keys in a configuration. Plugins have to ignore such keys, so a misspelt key has no effect and causes no
-//! error.
+//! Warnings about unknown keys in a configuration. Plugins have to ignore such keys, so a misspelt key has no effect
+//! and causes no error.
 
 use cni::COMMON_KEYS;
 use cni::json::{Node, same_key};
@@ -26,7 +26,8 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     }
 }
 
-/// Prints a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all plugins.
+/// Prints a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all
+/// plugins.
 fn warn_of_plugin(kind: &str, conf: &Node<'_>, keys: &[String]) {
     let known: Vec<&str> = keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).collect();
     let mut unknown: Vec<&str> = conf.entries().unwrap_or_default().into_iter().map(|(key, _)| key).collect();

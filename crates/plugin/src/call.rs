@@ -64,12 +64,12 @@ pub(crate) fn owner(request: &Request) -> Owner {
     Owner::new(request.network.as_str(), request.container_id.as_str(), request.ifname.as_str())
 }
 
-/// Opens the sandbox for ADD and CHECK. Returns `None` if the plugin attaches containers to the host's network namespace.
-/// `kind` is the plugin's type.
+/// Opens the sandbox for ADD and CHECK. Returns `None` if the plugin attaches containers to the host's network
+/// namespace. `kind` is the plugin's type.
 ///
 /// # Errors
-/// Code 8 if there is no such network namespace, or if it is the host's and the plugin needs another one, or the other way
-/// round.
+/// Code 8 if there is no such network namespace, or if it is the host's and the plugin needs another one, or the other
+/// way round.
 pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) -> Result<Option<Sandbox>, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     match (isolation, Sandbox::open(path, request.netns_override)) {
@@ -88,7 +88,8 @@ pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) 
 
 /// Opens the sandbox for DEL. If it does not exist any more, its links were deleted with it, and that is no error.
 ///
-/// If `CNI_NETNS` is the host's network namespace, DEL must not delete links there. Then this returns no sandbox, and an error.
+/// If `CNI_NETNS` is the host's network namespace, DEL must not delete links there. Then this returns no sandbox, and
+/// an error.
 pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Option<Sandbox>, Result<(), Error>) {
     match request.netns.as_deref().map(|path| Sandbox::open(path, request.netns_override)) {
         Some(Ok(sandbox)) => (Some(sandbox), Ok(())),

@@ -1,7 +1,7 @@
 //! Finds other plugins in `CNI_PATH` and calls them, usually for IPAM.
 //!
-//! A delegate gets the environment and the configuration of this plugin. Only `vxlan-overlay` changes `ipam` in it. If the
-//! delegate is a link to the executable of this plugin, it is called without a child process.
+//! A delegate gets the environment and the configuration of this plugin. Only `vxlan-overlay` changes `ipam` in it. If
+//! the delegate is a link to the executable of this plugin, it is called without a child process.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -15,7 +15,8 @@ use cni::{AddResult, Attachment, Command, Error, Plugin, Request};
 use lifecycle::Ipam;
 use system::process::{Call, own_path, run};
 
-/// Finds the executable of a plugin: the first file `kind` in the folders of `path` (separated by `:`, like `CNI_PATH`).
+/// Finds the executable of a plugin: the first file `kind` in the folders of `path` (separated by `:`, like
+/// `CNI_PATH`).
 ///
 /// Like the reference plugins, it does not check whether the file is executable.
 ///
@@ -56,8 +57,8 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
 /// `variables` (`CNI_COMMAND` and others) are added to the inherited environment. `stdin` is the configuration.
 ///
 /// # Errors
-/// The error of the plugin, with its code, message and details. If it prints none, an error with the text of libcni. Code 999
-/// if it cannot be started.
+/// The error of the plugin, with its code, message and details. If it prints none, an error with the text of libcni.
+/// Code 999 if it cannot be started.
 pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Result<Vec<u8>, Error> {
     let call = Call { variables, stdin, ..Call::new(program) };
     let output =
@@ -75,8 +76,8 @@ pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Resu
     }
 }
 
-/// Environment variable that is set for delegates. A network plugin refuses to run as a delegate: if a configuration names it
-/// as its own IPAM plugin, it would execute itself without end.
+/// Environment variable that is set for delegates. A network plugin refuses to run as a delegate: if a configuration
+/// names it as its own IPAM plugin, it would execute itself without end.
 const DELEGATED: &str = "CNM_DELEGATED";
 
 /// Checks that this network plugin was not called as an IPAM plugin. `kind` is its type.
@@ -101,8 +102,8 @@ pub(crate) struct Delegate<'a> {
 impl<'a> Delegate<'a> {
     /// Finds the plugin `kind` in the folders of `CNI_PATH`.
     ///
-    /// If its file is the executable of this process (the same inode), and `built_in` has the plugin, it is called without a
-    /// child process.
+    /// If its file is the executable of this process (the same inode), and `built_in` has the plugin, it is called
+    /// without a child process.
     ///
     /// # Errors
     /// See [`find`].
@@ -197,8 +198,8 @@ impl Ipam for Delegate<'_> {
     }
 }
 
-/// Whether a file is the executable of this process, maybe with another name. `false` if that is not known: then the file is
-/// executed, which also works.
+/// Whether a file is the executable of this process, maybe with another name. `false` if that is not known: then the
+/// file is executed, which also works.
 fn is_own_executable(program: &Metadata) -> bool {
     let identity = |file: &Metadata| (file.dev(), file.ino());
     own_path().and_then(|own| fs::metadata(own).ok()).is_some_and(|own| identity(&own) == identity(program))

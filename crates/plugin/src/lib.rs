@@ -1,5 +1,5 @@
-//! The process of a CNI plugin: it reads the request, opens the sandbox, calls the function of `lifecycle` for the verb, and
-//! prints the result. [`delegate`] calls other plugins, usually for IPAM.
+//! The process of a CNI plugin: it reads the request, opens the sandbox, calls the function of `lifecycle` for the
+//! verb, and prints the result. [`delegate`] calls other plugins, usually for IPAM.
 
 #![forbid(unsafe_code)]
 

@@ -41,7 +41,8 @@ fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux
     call::open(D::TYPE, sandbox, |context| D::parse(request, context))
 }
 
-/// Reads a configuration as the plugin does, without calling it. ADD asks `overlay-agent` for this host's part of an overlay's subnet.
+/// Reads a configuration as the plugin does, without calling it. ADD asks `overlay-agent` for this host's part of an
+/// overlay's subnet.
 ///
 /// # Errors
 /// If the configuration is not valid.

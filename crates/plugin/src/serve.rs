@@ -79,8 +79,8 @@ fn read_input() -> io::Result<Vec<u8>> {
     Ok(input)
 }
 
-/// Prints a reply and returns the exit status. If stdout is closed, the runtime cannot read the result, so the status is a
-/// failure.
+/// Prints a reply and returns the exit status. If stdout is closed, the runtime cannot read the result, so the status
+/// is a failure.
 fn print(reply: &Reply) -> ExitCode {
     let _ = io::stderr().write_all(reply.stderr.as_bytes());
     let mut stdout = io::stdout().lock();

@@ -192,8 +192,8 @@ fn read_version(program: &Path) -> Option<String> {
 }
 
 impl NewBinary {
-    /// Executes the binary in place of this process, with the same arguments. It inherits `descriptors`. Returns only if
-    /// that fails.
+    /// Executes the binary in place of this process, with the same arguments. It inherits `descriptors`. Returns only
+    /// if that fails.
     #[must_use]
     pub fn execute(&self, descriptors: &[BorrowedFd<'_>]) -> io::Error {
         log::info(format!("executing the new {}: {}", self.path.display(), self.version));

@@ -14,25 +14,25 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 
-/// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`, because
-/// every process that can open a file can lock it.
+/// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`,
+/// because every process that can open a file can lock it.
 const HOST_LOCK: &str = "/run/cnm.lock";
 /// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
 const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
-/// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to it. Each
-/// network has one byte, which is locked.
+/// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to
+/// it. Each network has one byte, which is locked.
 const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
 /// The folder of the files if `/run` is read-only.
 const OTHER_FOLDER: &str = "/var/lib/cni/";
-/// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an error that
-/// names the holder.
+/// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
+/// error that names the holder.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// How often the wait is interrupted to check the time limit.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Whether this process has reached the time limit, and has got no lock since. The clean-up after a failed ADD needs the lock, too,
-/// and does not wait again.
+/// Whether this process has reached the time limit, and has got no lock since. The clean-up after a failed ADD needs
+/// the lock, too, and does not wait again.
 static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
 /// The kind of a lock.
@@ -96,8 +96,8 @@ pub fn lock_dns() -> Result<File, KernelError> {
     open_and_lock(DNS_LOCK, Lock::File(LockMode::Exclusive))
 }
 
-/// Locks a sandbox against other `cnm` commands. `namespace` is its network namespace. The lock is released when the returned
-/// file is closed.
+/// Locks a sandbox against other `cnm` commands. `namespace` is its network namespace. The lock is released when the
+/// returned file is closed.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -106,8 +106,8 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
     open_and_lock(SANDBOX_LOCKS, Lock::Byte(inode.cast_signed(), LockMode::Exclusive))
 }
 
-/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove the network or what is left
-/// in it. The lock is released when the returned file is closed.
+/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove the network or
+/// what is left in it. The lock is released when the returned file is closed.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -125,8 +125,8 @@ pub fn lock_file(file: &File) -> io::Result<()> {
 
 /// Opens a file that only root can open, or creates it.
 ///
-/// If `/run` is read-only, for example in a container, the file is in the folder of host-local. Then other processes for which `/run`
-/// is read-only have the same lock.
+/// If `/run` is read-only, for example in a container, the file is in the folder of host-local. Then other processes
+/// for which `/run` is read-only have the same lock.
 fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -171,7 +171,8 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
 
 /// Interrupts system calls at a regular interval with SIGALRM, because flock(2) and fcntl(2) have no time limit.
 ///
-/// The kernel sends the signal to the first thread of the process. In a plugin and in `cnm` that is the thread which waits.
+/// The kernel sends the signal to the first thread of the process. In a plugin and in `cnm` that is the thread which
+/// waits.
 struct Alarm(#[expect(dead_code, reason = "dropping the timer stops it")] Timer);
 
 impl Alarm {
@@ -194,7 +195,8 @@ fn holder(file: &File) -> String {
     let Ok(data) = file.metadata() else { return "another process".into() };
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first number.
+    // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first
+    // number.
     let process = locks.lines().find_map(|line| {
         let mut words = line.split_whitespace().skip(1);
         let kind = words.next().filter(|kind| *kind != "->")?;

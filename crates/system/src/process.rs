@@ -1,7 +1,7 @@
 //! Child processes: IPAM plugins, plugins called by `cnm`, iptables.
 //!
-//! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors 0 to 2.
-//! [`run`] returns when the child has ended, also if the child did not read its input, or has started a
+//! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors
+//! 0 to 2. [`run`] returns when the child has ended, also if the child did not read its input, or has started a
 //! daemon that keeps its output open.
 
 use std::ffi::{CStr, OsStr, OsString};
@@ -20,12 +20,12 @@ use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 
-/// Pauses between attempts to start a program that is open for writing (`ETXTBSY`), in milliseconds. Like the reference plugins,
-/// we try six times in five seconds.
+/// Pauses between attempts to start a program that is open for writing (`ETXTBSY`), in milliseconds. Like the reference
+/// plugins, we try six times in five seconds.
 const BUSY_PAUSES: [u64; 5] = [20, 180, 800, 1500, 2500];
 
-/// The path with which this process was executed (`AT_EXECFN`, getauxval(3)). It may be relative, and the file may have been
-/// replaced since.
+/// The path with which this process was executed (`AT_EXECFN`, getauxval(3)). It may be relative, and the file may have
+/// been replaced since.
 ///
 /// Unlike reading `/proc/self/exe` this needs no system call.
 #[must_use]
@@ -36,7 +36,8 @@ pub fn own_path() -> Option<&'static Path> {
     if text.is_null() {
         return None;
     }
-    // SAFETY: it is the address of a string that ends with NUL, also on the stack. Nothing changes it while the process runs.
+    // SAFETY: it is the address of a string that ends with NUL, also on the stack. Nothing changes it while the process
+    // runs.
     let bytes = unsafe { CStr::from_ptr(text) }.to_bytes();
     Some(Path::new(OsStr::from_bytes(bytes)))
 }
@@ -132,11 +133,12 @@ fn signal_name(number: i32) -> String {
 
 /// Runs a program and waits until it ends.
 ///
-/// It runs in the namespaces of the calling thread. The kernel kills it when this thread ends, not when the process ends.
+/// It runs in the namespaces of the calling thread. The kernel kills it when this thread ends, not when the process
+/// ends.
 ///
 /// # Errors
-/// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). If the program
-/// itself fails, that is in [`Output::status`].
+/// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). If the
+/// program itself fails, that is in [`Output::status`].
 pub fn run(call: &Call<'_>) -> io::Result<Output> {
     restore_sigchld();
     let mut child = start(call)?;
@@ -151,8 +153,8 @@ pub fn run(call: &Call<'_>) -> io::Result<Output> {
 
 /// Blocks SIGINT, SIGHUP, SIGQUIT and SIGTERM, so that this process is not ended in the middle of a change.
 ///
-/// Children receive the signals. If the user presses Ctrl-C, the child ends, and this process removes what the child has
-/// created.
+/// Children receive the signals. If the user presses Ctrl-C, the child ends, and this process removes what the child
+/// has created.
 ///
 /// # Errors
 /// Never, on Linux.
@@ -183,8 +185,8 @@ fn start(call: &Call<'_>) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Runs in the child before exec: it will be killed when the process `parent` ends, has no blocked signals and inherits no file
-/// descriptors except 0 to 2. Without `parent`, it keeps blocked signals.
+/// Runs in the child before exec: it will be killed when the process `parent` ends, has no blocked signals and inherits
+/// no file descriptors except 0 to 2. Without `parent`, it keeps blocked signals.
 pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     if let Some(parent) = parent {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
@@ -195,9 +197,9 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
         // Signals that this process has blocked stay blocked across exec.
         SigSet::empty().thread_set_mask()?;
     }
-    // Our own descriptors have FD_CLOEXEC. This is for those that the runtime has left open in this process. Ignore the error
-    // of kernels before 5.11, which do not have this flag. SAFETY: the call only sets a flag on descriptors; no memory is
-    // involved.
+    // Our own descriptors have FD_CLOEXEC. This is for those that the runtime has left open in this process. Ignore the
+    // error of kernels before 5.11, which do not have this flag. SAFETY: the call only sets a flag on descriptors; no
+    // memory is involved.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     Ok(())
 }
@@ -263,7 +265,8 @@ impl<'a> Pipes<'a> {
         ]
     }
 
-    /// Writes the input and reads the output until the child has ended. On kernels before 5.3, until it has closed its output.
+    /// Writes the input and reads the output until the child has ended. On kernels before 5.3, until it has closed its
+    /// output.
     fn transfer(mut self) -> io::Result<(Vec<u8>, Vec<u8>)> {
         self.write()?;
         loop {
@@ -284,7 +287,8 @@ impl<'a> Pipes<'a> {
         }
     }
 
-    /// Waits until one of the descriptors is ready, a signal arrives or the time limit is over. Returns which are ready.
+    /// Waits until one of the descriptors is ready, a signal arrives or the time limit is over. Returns which are
+    /// ready.
     fn wait(&self) -> io::Result<[bool; 4]> {
         let descriptors = self.descriptors();
         // Only stdin can be written to, and only the others can be read.
@@ -310,8 +314,8 @@ impl<'a> Pipes<'a> {
         Ok(PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX))
     }
 
-    /// Writes input until the pipe is full. Closes the pipe when everything was written, or when the child has closed its
-    /// stdin.
+    /// Writes input until the pipe is full. Closes the pipe when everything was written, or when the child has closed
+    /// its stdin.
     fn write(&mut self) -> io::Result<()> {
         while let Some(pipe) = &mut self.stdin {
             if self.input.is_empty() {
@@ -353,7 +357,8 @@ fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, limit: usize) -> io::R
     Ok(())
 }
 
-/// A copy of a file descriptor that the parent of this process has left open, for example a socket on which systemd listens.
+/// A copy of a file descriptor that the parent of this process has left open, for example a socket on which systemd
+/// listens.
 ///
 /// # Errors
 /// If there is no such descriptor.
@@ -370,7 +375,8 @@ pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
 pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
     let names = crate::file::file_names(Path::new("/proc/self/fd")).unwrap_or_default();
     let numbers = names.iter().filter_map(|name| name.parse::<RawFd>().ok()).filter(|number| *number > 2);
-    // SAFETY: the calls take numbers. Everything that Rust opens has FD_CLOEXEC, so nothing owns a descriptor without it.
+    // SAFETY: the calls take numbers. Everything that Rust opens has FD_CLOEXEC, so nothing owns a descriptor without
+    // it.
     let take = |number| unsafe {
         (libc::fcntl(number, libc::F_GETFD) == 0).then(|| {
             libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);

@@ -13,8 +13,8 @@ use crate::trace::Trace;
 /// iptables waits for its lock for ten seconds at most, and lists 100,000 rules in a few seconds.
 const LIMITS: Limits = Limits { output: 256 << 20, time: Some(Duration::from_secs(60)) };
 
-/// Where programs for administrators are, which users often do not have in `PATH`, and the programs that podman runs. It has the
-/// format of `PATH`.
+/// Where programs for administrators are, which users often do not have in `PATH`, and the programs that podman runs.
+/// It has the format of `PATH`.
 const USUAL_FOLDERS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
     /usr/local/libexec/podman:/usr/local/lib/podman:/usr/libexec/podman:/usr/lib/podman";
 

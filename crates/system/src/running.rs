@@ -46,7 +46,8 @@ impl RunningProcess {
     /// The process with this id, if its first arguments after the program's name are `arguments`.
     #[must_use]
     pub fn open(id: u32, arguments: &[&str]) -> Option<Self> {
-        // Opened first: if the process ends while its files are read, signals do not reach another one with the same id.
+        // Opened first: if the process ends while its files are read, signals do not reach another one with the same
+        // id.
         Some(Self { id, pidfd: pidfd(id)? }).filter(|process| arguments.is_empty() || process.has_arguments(arguments))
     }
 
@@ -123,7 +124,8 @@ impl RunningProcess {
     /// # Errors
     /// If this process may not do that.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        // SAFETY: the call takes a descriptor that is open, integers, and a null pointer, which means no further information.
+        // SAFETY: the call takes a descriptor that is open, integers, and a null pointer, which means no further
+        // information.
         let answer = unsafe {
             let none = std::ptr::null::<libc::siginfo_t>();
             libc::syscall(libc::SYS_pidfd_send_signal, self.pidfd.as_raw_fd(), signal as libc::c_int, none, 0)

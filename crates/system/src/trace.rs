@@ -1,5 +1,5 @@
-//! `CNM_TRACE=1` prints every change of links, addresses, routes, sysctls and firewall rules on stderr, and every program that is
-//! run, with its duration.
+//! `CNM_TRACE=1` prints every change of links, addresses, routes, sysctls and firewall rules on stderr, and every
+//! program that is run, with its duration.
 
 use std::fmt::Display;
 use std::time::Instant;

@@ -1,7 +1,8 @@
 //! The calls of the IPAM driver. A host assigns addresses of its host subnet, like `vxlan-overlay`.
 //!
-//! Docker asks for an address before the container has a network namespace. Until `Join`, the address is reserved for a placeholder,
-//! and also between `DeleteEndpoint` and `ReleaseAddress`. In between, it belongs to the container, as with every CNI plugin.
+//! Docker asks for an address before the container has a network namespace. Until `Join`, the address is reserved for a
+//! placeholder, and also between `DeleteEndpoint` and `ReleaseAddress`. In between, it belongs to the container, as
+//! with every CNI plugin.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -77,7 +78,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let network = complete(runtime, network)?;
     requested.map_or(Ok(()), |address| disconnect_earlier_holder(runtime, &network, address))?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the second one.
+    // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the
+    // second one.
     requested.map_or(Ok(()), |address| release_placeholder(runtime, &network, address))?;
 
     let reservation = reservation(runtime, &network, requested)?;
@@ -124,7 +126,8 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address for the container that gets it. The caller has the network's lock, so that no other container can take it.
+/// Releases an address for the container that gets it. The caller has the network's lock, so that no other container
+/// can take it.
 ///
 /// # Errors
 /// If the reservation cannot be deleted.

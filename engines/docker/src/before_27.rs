@@ -1,8 +1,8 @@
-//! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after `Join`, and then takes
-//! an interface from the host.
+//! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after
+//! `Join`, and then takes an interface from the host.
 //!
-//! The plugins connect a temporary namespace. Then the interface is moved to the host, and Docker moves it to the container, where it
-//! restores name and addresses. `container::describe` restores the rest.
+//! The plugins connect a temporary namespace. Then the interface is moved to the host, and Docker moves it to the
+//! container, where it restores name and addresses. `container::describe` restores the rest.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 /// The number that Docker appends to the prefix of an interface's name, because no other interface has the prefix.
 const NUMBER: char = '0';
 
-/// The first name that no other endpoint has in the same namespace. Docker chooses the number at the end, so the prefixes must differ.
+/// The first name that no other endpoint has in the same namespace. Docker chooses the number at the end, so the
+/// prefixes must differ.
 pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
     let mut name = format!("cnm{NUMBER}");
     let mut index = 0;

@@ -17,8 +17,9 @@ use networks::store::{self, docker as saved};
 use crate::api::{self, NetworkInfo};
 use crate::before_27;
 
-/// Disconnects the containers of Docker's networks that do not exist any more, and releases their addresses. Docker must not be starting
-/// any. Errors are only printed: a network that cannot be cleaned must not prevent Docker from using the driver.
+/// Disconnects the containers of Docker's networks that do not exist any more, and releases their addresses. Docker
+/// must not be starting any. Errors are only printed: a network that cannot be cleaned must not prevent Docker from
+/// using the driver.
 pub(crate) fn clean_up(runtime: &Runtime) {
     if let Err(error) = clean_networks(runtime) {
         eprintln!("{error}");
@@ -45,7 +46,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Disconnects the endpoints of a network that are not in Docker's description. `attachments` must have been read before it.
+/// Disconnects the endpoints of a network that are not in Docker's description. `attachments` must have been read
+/// before it.
 ///
 /// # Errors
 /// If one cannot be disconnected.

@@ -20,8 +20,8 @@ use crate::clean_up::{disconnect_forgotten, is_endpoint};
 use crate::endpoint;
 use crate::messages::EndpointRequest;
 
-/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its names. With
-/// `ingress`, this also publishes its ports on all hosts.
+/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its
+/// names. With `ingress`, this also publishes its ports on all hosts.
 ///
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
@@ -39,8 +39,8 @@ pub enum Containers {
     All,
 }
 
-/// Describes the containers of Docker's networks, for commands that compare them with their description. Errors are only printed: Docker
-/// may be stopped while its containers run.
+/// Describes the containers of Docker's networks, for commands that compare them with their description. Errors are
+/// only printed: Docker may be stopped while its containers run.
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
@@ -126,7 +126,8 @@ fn works_on_all_hosts(mapping: &Value) -> bool {
     mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
 }
 
-/// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of `portMappings`.
+/// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of
+/// `portMappings`.
 fn ports(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
     let mut mappings = Vec::new();
     for (port, bindings) in published {

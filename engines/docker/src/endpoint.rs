@@ -53,7 +53,8 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     Ok(chosen.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
 }
 
-/// `Join`: connects a container. Docker adds its own interface with the default route, because the answer has no gateway.
+/// `Join`: connects a container. Docker adds its own interface with the default route, because the answer has no
+/// gateway.
 ///
 /// # Errors
 /// Any failure. Then everything that was done is undone.
@@ -121,8 +122,8 @@ fn file(request: &EndpointRequest) -> PathBuf {
     saved::endpoint_path(&request.network_id, &request.id)
 }
 
-/// Reserves the addresses of a disconnected container until Docker releases them. Otherwise Docker would release them when another
-/// container has them already.
+/// Reserves the addresses of a disconnected container until Docker releases them. Otherwise Docker would release them
+/// when another container has them already.
 fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
     for address in addresses {
         if let Err(error) = reserve_placeholder(runtime, network, address) {

@@ -1,11 +1,12 @@
 //! The network driver `cnm-overlay` of Docker Engine: one network on several hosts, without Swarm.
 //!
-//! Docker calls a driver by HTTP on a Unix socket. systemd accepts the connections, and starts `cnm` under the name of the driver for
-//! each of them, with the connection as stdin. A process answers one call.
+//! Docker calls a driver by HTTP on a Unix socket. systemd accepts the connections, and starts `cnm` under the name of
+//! the driver for each of them, with the connection as stdin. A process answers one call.
 //!
-//! The calls for a container come in this order: `RequestAddress`, `CreateEndpoint`, `Join`; when it ends, `Leave`, `DeleteEndpoint`,
-//! `ReleaseAddress`. `Join` connects it with the CNI plugins, like `cnm connect`. Docker adds a second interface, which has the
-//! default route and the published ports, as for its own overlay networks. With `ingress`, `portmap` publishes them on all hosts.
+//! The calls for a container come in this order: `RequestAddress`, `CreateEndpoint`, `Join`; when it ends, `Leave`,
+//! `DeleteEndpoint`, `ReleaseAddress`. `Join` connects it with the CNI plugins, like `cnm connect`. Docker adds a
+//! second interface, which has the default route and the published ports, as for its own overlay networks. With
+//! `ingress`, `portmap` publishes them on all hosts.
 
 mod addresses;
 mod api;

@@ -115,10 +115,12 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when `CreateNetwork` is answered.
+/// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when
+/// `CreateNetwork` is answered.
 ///
 /// # Errors
-/// If Docker does not report the name, or the network cannot be created on this host. Then the first container tries it again.
+/// If Docker does not report the name, or the network cannot be created on this host. Then the first container tries it
+/// again.
 pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
     let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
     if !ingress::has_ingress(&network.to_cni(&runtime.config_dir)?) {
@@ -135,8 +137,8 @@ pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Resul
     ingress::join(runtime, &complete(runtime, network)?)
 }
 
-/// `DeleteNetwork`: removes a network, which has no containers of Docker any more. Other sandboxes are disconnected, because Docker
-/// forgets the network also after an error.
+/// `DeleteNetwork`: removes a network, which has no containers of Docker any more. Other sandboxes are disconnected,
+/// because Docker forgets the network also after an error.
 ///
 /// # Errors
 /// If something cannot be removed.
@@ -190,8 +192,8 @@ pub(crate) fn with_subnet(subnet: IpNet) -> Option<DockerNetwork> {
     networks.find(|network| network.subnets.contains(&subnet))
 }
 
-/// The CNI configuration of a network. At the first time, adds the name, and what else only Docker's API has. The VXLAN network
-/// identifier follows from the name, so it is the same on all hosts.
+/// The CNI configuration of a network. At the first time, adds the name, and what else only Docker's API has. The VXLAN
+/// network identifier follows from the name, so it is the same on all hosts.
 ///
 /// # Errors
 /// If Docker does not report the name, or it is taken.

@@ -89,7 +89,8 @@ fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
     Ok(host_name)
 }
 
-/// Gives the host's end of the container's interface another name. Its first name is the one by which plugins find it again.
+/// Gives the host's end of the container's interface another name. Its first name is the one by which plugins find it
+/// again.
 fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, .. } = attachment;
     let host_link = Owner::new(network, container_id, ifname).host_link();
@@ -116,7 +117,8 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 
 /// Deletes the bridge of a network without containers. netavark does not report its drivers when a network is removed.
 ///
-/// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other hosts.
+/// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other
+/// hosts.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let stays = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if stays || attached_to(&runtime.attachments()?, network).next().is_some() {

@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 
 use crate::rootless::check_driver;
 
-/// The label of networks that docker compose creates. podman's interface for Docker always says that other drivers than its own have no
-/// DNS server.
+/// The label of networks that docker compose creates. podman's interface for Docker always says that other drivers than
+/// its own have no DNS server.
 const COMPOSE: &str = "com.docker.compose.network";
-/// A label with this prefix is an option of the driver. podman's interface for Docker does not pass options to other drivers.
+/// A label with this prefix is an option of the driver. podman's interface for Docker does not pass options to other
+/// drivers.
 const OPTION: &str = "cnm.";
 
 /// Checks a new network, and returns the description that podman saves.
@@ -88,8 +89,8 @@ fn complete(
         let families = [from_options[0], ipv6.or(from_options[1])];
         new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &networks)?;
         document["subnets"] = new.subnets.iter().map(subnet_json).collect();
-        // With this value podman does not choose addresses. host-local does, so that networks of several hosts and of other
-        // runtimes have no address twice.
+        // With this value podman does not choose addresses. host-local does, so that networks of several hosts and of
+        // other runtimes have no address twice.
         document["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
     }
 

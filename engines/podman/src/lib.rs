@@ -1,7 +1,8 @@
 //! Drivers for netavark, which sets up the networks of podman 5: `overlay`, `cnm-bridge` and `cnm-macvlan`.
 //!
-//! The drivers are links to `cnm`. netavark executes them with the argument `create`, `setup`, `teardown` or `info`, and a JSON
-//! document on stdin. They translate podman's network to a CNI configuration, and connect containers as `cnm connect` does.
+//! The drivers are links to `cnm`. netavark executes them with the argument `create`, `setup`, `teardown` or `info`,
+//! and a JSON document on stdin. They translate podman's network to a CNI configuration, and connect containers as `cnm
+//! connect` does.
 
 mod container;
 mod create;

@@ -68,7 +68,8 @@ impl PortMapping {
     }
 }
 
-/// Creates the answer to `setup`, netavark's status block: the interface for `podman inspect`, and the name servers for resolv.conf.
+/// Creates the answer to `setup`, netavark's status block: the interface for `podman inspect`, and the name servers for
+/// resolv.conf.
 ///
 /// # Errors
 /// If the result does not have the interface.

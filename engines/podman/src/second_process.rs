@@ -1,7 +1,8 @@
 //! Executes `setup` in a second process, so that nothing is left if one of the two is killed.
 //!
-//! podman does not call `teardown` after a `setup` that was killed. If the first process is killed, the second one cannot print its
-//! answer, and disconnects the container. If the second one or netavark is killed, the first one does that.
+//! podman does not call `teardown` after a `setup` that was killed. If the first process is killed, the second one
+//! cannot print its answer, and disconnects the container. If the second one or netavark is killed, the first one does
+//! that.
 
 use std::io::{self, Write};
 

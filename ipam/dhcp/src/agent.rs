@@ -11,8 +11,8 @@
 //!
 //! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 //!
-//! Each lease is a file beside the socket, so that a new process continues the work of one that has ended. An open file of the network
-//! namespace keeps the interface until the address is given back, even if the container has ended.
+//! Each lease is a file beside the socket, so that a new process continues the work of one that has ended. An open file
+//! of the network namespace keeps the interface until the address is given back, even if the container has ended.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -174,7 +174,8 @@ impl Agent {
         }
     }
 
-    /// Removes the socket if a plugin has started the agent and there is no lease left. The next plugin starts another one.
+    /// Removes the socket if a plugin has started the agent and there is no lease left. The next plugin starts another
+    /// one.
     fn end_if_idle(&self, listener: &UnixListener) -> io::Result<bool> {
         if !self.settings.started_by_plugin
             || !locked(&self.slots).is_empty()

@@ -1,4 +1,5 @@
-//! A lease: the address that a DHCP server has given to an attachment for some time, and the settings that came with it.
+//! A lease: the address that a DHCP server has given to an attachment for some time, and the settings that came with
+//! it.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -28,8 +29,8 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    /// The identifier by which servers know the client (option 61), as the reference plugin sends it: the first byte says that it is no
-    /// MAC address.
+    /// The identifier by which servers know the client (option 61), as the reference plugin sends it: the first byte
+    /// says that it is no MAC address.
     pub(crate) fn client_id(&self) -> Vec<u8> {
         let mut text = format!("\0{}/{}/{}", self.container, self.network, self.ifname).into_bytes();
         text.truncate(255);

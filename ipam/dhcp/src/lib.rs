@@ -1,7 +1,7 @@
 //! The IPAM plugin `dhcp`: containers get their addresses from a DHCP server, like other machines of the LAN.
 //!
-//! The plugin itself is short-lived. An address must be renewed, so a process in the background has the leases: `agent`. The plugin
-//! starts it when it is needed, and asks it through a Unix socket (`start`).
+//! The plugin itself is short-lived. An address must be renewed, so a process in the background has the leases:
+//! `agent`. The plugin starts it when it is needed, and asks it through a Unix socket (`start`).
 //!
 //! `client` is the DHCP client, `message` has the packets, and `lease` what a server has given.
 

@@ -14,7 +14,8 @@ use system::running::RunningProcess;
 
 use crate::socket::{leases_folder, lock, log_file};
 
-/// How long the resident part may need for an answer. Its own limit is shorter, unless its arguments say something else.
+/// How long the resident part may need for an answer. Its own limit is shorter, unless its arguments say something
+/// else.
 const ANSWER_LIMIT: Duration = Duration::from_secs(240);
 
 /// The resident part that answers at a socket.

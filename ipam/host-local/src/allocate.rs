@@ -59,8 +59,8 @@ pub(crate) fn allocate<F: FileSystem>(
     Ok(reserved)
 }
 
-/// Finds the range set of each requested address, and adds the sets from which none is requested. The result has the order of the
-/// sets. It is an error if an address is in no set.
+/// Finds the range set of each requested address, and adds the sets from which none is requested. The result has the
+/// order of the sets. It is an error if an address is in no set.
 fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {

@@ -60,7 +60,8 @@ impl Conf {
     }
 }
 
-/// Removes the addresses of other machines (`auxiliaryAddresses`) from the sets. It is an error if one of them is `requested`.
+/// Removes the addresses of other machines (`auxiliaryAddresses`) from the sets. It is an error if one of them is
+/// `requested`.
 fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
     let Some(addresses) = ipam.object("auxiliaryAddresses")? else { return Ok(()) };
     for (name, entry) in addresses.entries()? {
@@ -76,8 +77,8 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
     Ok(())
 }
 
-/// Whether the containers are connected to the LAN of the host, so that the host and its router may have addresses of the
-/// same subnet. In other networks, the host has only the gateway's address.
+/// Whether the containers are connected to the LAN of the host, so that the host and its router may have addresses of
+/// the same subnet. In other networks, the host has only the gateway's address.
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     Ok(match conf.text("type")? {
         Some("macvlan" | "ipvlan" | "vlan" | "host-device") => true,

@@ -36,7 +36,8 @@ use crate::file_system::HostFiles;
 use crate::owner::{Owner, Reservation};
 use crate::store::{Paths, Store};
 
-/// Deletes all reservations of a network, whose containers are disconnected. `data_dir` is the key `dataDir` of the configuration.
+/// Deletes all reservations of a network, whose containers are disconnected. `data_dir` is the key `dataDir` of the
+/// configuration.
 ///
 /// # Errors
 /// The file that cannot be deleted.
@@ -52,7 +53,8 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
     delete(&paths.folder, fs::remove_dir_all(&paths.folder))
 }
 
-/// The id of the container for which an address of a network is reserved. `None` if it is free, or an administrator has reserved it.
+/// The id of the container for which an address of a network is reserved. `None` if it is free, or an administrator has
+/// reserved it.
 ///
 /// # Errors
 /// If the reservation cannot be read.

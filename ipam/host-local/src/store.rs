@@ -64,7 +64,8 @@ impl Paths {
     }
 }
 
-/// A function that finds the holder of an address that is not reserved, for example `the host`. It returns `None` if no holder is known.
+/// A function that finds the holder of an address that is not reserved, for example `the host`. It returns `None` if no
+/// holder is known.
 pub(crate) type FindHolder = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
 /// The reservations of a network.

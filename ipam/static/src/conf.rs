@@ -40,7 +40,8 @@ const fn ip(address: ipnet::IpNet, gateway: Option<std::net::IpAddr>) -> Ip {
     Ip { address, gateway, interface: None }
 }
 
-/// The addresses that replace those of the configuration: `runtimeConfig.ips`, or `args.cni.ips`. `None` if there are none.
+/// The addresses that replace those of the configuration: `runtimeConfig.ips`, or `args.cni.ips`. `None` if there are
+/// none.
 fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     for source in request.runtime_config()?.into_iter().chain(request.args_cni()?) {
         let list = source.list("ips")?;

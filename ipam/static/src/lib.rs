@@ -1,5 +1,5 @@
-//! The IPAM plugin `static`: gives each container the addresses that the configuration or the runtime names. It stores nothing, so
-//! it does not notice if two containers get the same address.
+//! The IPAM plugin `static`: gives each container the addresses that the configuration or the runtime names. It stores
+//! nothing, so it does not notice if two containers get the same address.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Keeps this host and the cluster in step: reads this host's containers with their names and ports, and writes those of
-//! the other hosts.
+//! Keeps this host and the cluster in step: reads this host's containers with their names and ports, and writes those
+//! of the other hosts.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,8 @@ impl Dataplane {
         Ok(networks)
     }
 
-    /// Writes changed containers of other hosts. With thousands of containers, a full update takes a hundred times as long.
+    /// Writes changed containers of other hosts. With thousands of containers, a full update takes a hundred times as
+    /// long.
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
         failures

@@ -13,8 +13,8 @@ use crate::problem::{Problem, network_problem};
 
 /// How long ADD may wait. The plugin gives up after five seconds.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// How much later than a request a heartbeat must arrive, so that its host certainly was alive at the time of the request.
-/// Other hosts relay a heartbeat for this time.
+/// How much later than a request a heartbeat must arrive, so that its host certainly was alive at the time of the
+/// request. Other hosts relay a heartbeat for this time.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
 
 /// The decision about a [`Check`].

@@ -1,8 +1,10 @@
-//! The claims of this host on host subnets: a state machine without I/O, which gets the time and the other hosts as input.
+//! The claims of this host on host subnets: a state machine without I/O, which gets the time and the other hosts as
+//! input.
 //!
 //! A claim is new, then announced by gossip, and a second later in use. If two hosts have claimed the same host subnet,
 //! the earlier claim stays. Of two new ones, that of the lower host id does. The other host takes the next free subnet.
-//! So two hosts can only use one subnet during a partition; afterwards, one of them gets another for its new containers.
+//! So two hosts can only use one subnet during a partition; afterwards, one of them gets another for its new
+//! containers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -225,8 +227,8 @@ impl Claims {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
 
-        // The host's address would not do for the MAC, because another host may get it. The host subnet tells copies of a
-        // virtual machine apart.
+        // The host's address would not do for the MAC, because another host may get it. The host subnet tells copies of
+        // a virtual machine apart.
         let Mac([.., a, b, c, d]) = Mac::of_ip(in_use.first()?.addr());
         let new_mac = Mac::of_gateway(own_id as u32 ^ u32::from_be_bytes([a, b, c, d]));
         let gateways = claim.network.host_prefixes.keys().filter_map(|subnet| {
@@ -242,8 +244,8 @@ impl Claims {
         })
     }
 
-    /// Whether one more container gets an address of each subnet. While another host subnet is being claimed, that must be
-    /// certain.
+    /// Whether one more container gets an address of each subnet. While another host subnet is being claimed, that must
+    /// be certain.
     pub(super) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -295,7 +297,8 @@ impl Competition<'_> {
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// The time for a new host subnet. It is later than those of the claim's others, because the oldest has the gateway.
+    /// The time for a new host subnet. It is later than those of the claim's others, because the oldest has the
+    /// gateway.
     fn next_claim_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }

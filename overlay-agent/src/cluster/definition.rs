@@ -1,5 +1,5 @@
-//! Checks that all hosts define a network in the same way, and that no two hosts have the same tunnel address or the same
-//! host subnet.
+//! Checks that all hosts define a network in the same way, and that no two hosts have the same tunnel address or the
+//! same host subnet.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -20,8 +20,8 @@ const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long chitchat keeps deleted entries and dead nodes. Its messages list a dead node for half of this time.
 ///
-/// Each start of an agent adds a node, and all nodes must fit in one message, so this must not be long. The state of a host
-/// that returns later is copied completely.
+/// Each start of an agent adds a node, and all nodes must fit in one message, so this must not be long. The state of a
+/// host that returns later is copied completely.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The key that is written after all others. A state without it, or with entries that are newer, is incomplete.
 const END: &str = "end";
@@ -52,8 +52,8 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    /// Starts an instance: number 0 for the hosts, otherwise the VNI of a network. `changed` is notified when another host has
-    /// written entries.
+    /// Starts an instance: number 0 for the hosts, otherwise the VNI of a network. `changed` is notified when another
+    /// host has written entries.
     pub(super) async fn start(
         port: &Port,
         number: u32,
@@ -67,12 +67,13 @@ impl Instance {
             gossip_interval: interval,
             listen_addr: address,
             seed_nodes: vec![],
-            // Decides only with whom chitchat exchanges its state. It must not mistake the pause after a burst of messages
-            // for a death: with these values, the limit is at least ten intervals.
+            // Decides only with whom chitchat exchanges its state. It must not mistake the pause after a burst of
+            // messages for a death: with these values, the limit is at least ten intervals.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
-            // After each change, chitchat copies the states of all hosts that this selects, for subscribers. There are none.
+            // After each change, chitchat copies the states of all hosts that this selects, for subscribers. There are
+            // none.
             extra_liveness_predicate: Some(Box::new(|_| false)),
         };
         let entries = vec![(JOINING.to_owned(), String::new())];

@@ -1,4 +1,5 @@
-//! The other hosts that have sent a heartbeat in the last 30 days. Gossip forgets a host soon, but its claims stay valid.
+//! The other hosts that have sent a heartbeat in the last 30 days. Gossip forgets a host soon, but its claims stay
+//! valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

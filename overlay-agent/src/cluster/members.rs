@@ -101,8 +101,8 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Remembers the live hosts, and the absent ones that they advertise. The live host with the lowest id advertises the
-    /// absent hosts, because gossip forgets them. Returns whether this host has to advertise others than before.
+    /// Remembers the live hosts, and the absent ones that they advertise. The live host with the lowest id advertises
+    /// the absent hosts, because gossip forgets them. Returns whether this host has to advertise others than before.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
@@ -129,8 +129,8 @@ impl Members {
 
     /// Forgets the previous addresses of hosts whose address has changed. Returns whether there were any.
     ///
-    /// Such a host may still answer pings there. It is replaced only when `is_complete` says that all its endpoints have
-    /// arrived, so that its containers stay connected.
+    /// Such a host may still answer pings there. It is replaced only when `is_complete` says that all its endpoints
+    /// have arrived, so that its containers stay connected.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -196,8 +196,8 @@ impl Members {
         })
     }
 
-    /// Whether a host has sent a datagram to this one with a key that is still valid. Shortly after the start, it may have
-    /// sent it to the previous process.
+    /// Whether a host has sent a datagram to this one with a key that is still valid. Shortly after the start, it may
+    /// have sent it to the previous process.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)

@@ -54,8 +54,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// Selects the other hosts with which this host exchanges endpoints: those with the definition that most hosts have. There
-/// are none if this host has another definition.
+/// Selects the other hosts with which this host exchanges endpoints: those with the definition that most hosts have.
+/// There are none if this host has another definition.
 fn select_members<'a>(
     vni: Vni,
     local: &NetworkRecord,

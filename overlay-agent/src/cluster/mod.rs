@@ -1,7 +1,7 @@
 //! Replicates the hosts, their networks and their endpoints between all agents, by gossip.
 //!
-//! One gossip instance contains the hosts and their networks. Each network has an instance of its own for the endpoints,
-//! so a host receives only the endpoints of its own networks.
+//! One gossip instance contains the hosts and their networks. Each network has an instance of its own for the
+//! endpoints, so a host receives only the endpoints of its own networks.
 
 mod admission;
 mod claims;
@@ -218,7 +218,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks whether this host can take part in a network, and claims its host subnets. `waited` is the age of the request.
+    /// Checks whether this host can take part in a network, and claims its host subnets. `waited` is the age of the
+    /// request.
     pub async fn admit(&mut self, check: &Check, waited: Duration) -> Admission {
         if let Err(problem) = admission::check_network(check, &self.members, &self.claims) {
             return Admission::Refused(problem);
@@ -299,8 +300,8 @@ impl Cluster {
 
     /// The endpoints of the other hosts, also of unreachable ones, as the kernel needs them.
     ///
-    /// If an endpoint of this host has the same address as a newer one on another host, the newer one is listed here, and
-    /// [`Cluster::problems`] names both.
+    /// If an endpoint of this host has the same address as a newer one on another host, the newer one is listed here,
+    /// and [`Cluster::problems`] names both.
     pub const fn remote(&self) -> &RemoteNetworks {
         &self.view.remote
     }
@@ -329,15 +330,16 @@ impl Cluster {
     /// Whether this host is behind NAT, and must start again with its address in the tunnels. Until then, it advertises
     /// nothing.
     ///
-    /// Without an encrypted network, it keeps its address: the port of WireGuard may be closed, and hosts in a cloud reach
-    /// each other directly although they reach the public addresses of their seeds through NAT.
+    /// Without an encrypted network, it keeps its address: the port of WireGuard may be closed, and hosts in a cloud
+    /// reach each other directly although they reach the public addresses of their seeds through NAT.
     pub fn needs_tunnel_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// The tunnel addresses of the hosts whose endpoints have all arrived. None until this host has published its networks.
+    /// The tunnel addresses of the hosts whose endpoints have all arrived. None until this host has published its
+    /// networks.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let hosts = self.members.others().filter(|_| self.subscriptions.is_published);
         let complete = hosts.filter(|host| self.subscriptions.has_all_endpoints_of(host));

@@ -1,8 +1,8 @@
 //! Sends changes of this host directly to all others.
 //!
-//! An exchange of chitchat contains a list of all hosts, three times. For one new container on 300 hosts, that is 850 kB. But chitchat also
-//! accepts changes alone: the last message of an exchange (ACK) has no list. So the changes are sent as such a message. If a host has
-//! missed an earlier one, it ignores it, and asks at its next interval.
+//! An exchange of chitchat contains a list of all hosts, three times. For one new container on 300 hosts, that is 850
+//! kB. But chitchat also accepts changes alone: the last message of an exchange (ACK) has no list. So the changes are
+//! sent as such a message. If a host has missed an earlier one, it ignores it, and asks at its next interval.
 
 use chitchat::{NodeState, Serializable};
 
@@ -11,7 +11,8 @@ const ACK: [u8; 4] = [0x53, 0xb0, 0, 2];
 /// The tags of the parts of a delta: which host it is about, and one entry.
 const NODE: u8 = 0;
 const ENTRY: u8 = 1;
-/// The tags of blocks: the last one, which is empty, and one that is not compressed. The transport compresses all messages.
+/// The tags of blocks: the last one, which is empty, and one that is not compressed. The transport compresses all
+/// messages.
 const END: u8 = 0;
 const UNCOMPRESSED: u8 = 2;
 /// The tags of an entry: set and deleted.

@@ -30,8 +30,8 @@ const ABSENT: &str = "absent ";
 pub(crate) struct HostRecord {
     /// The host's name.
     pub(crate) name: String,
-    /// The number of the agent's process. Each new process takes a higher number than the previous ones of its host, so the
-    /// newest is known without a clock.
+    /// The number of the agent's process. Each new process takes a higher number than the previous ones of its host, so
+    /// the newest is known without a clock.
     pub(super) epoch: u64,
     /// The host, also after a change of its address. 1d1cf5d does not send it, nor the following fields.
     #[serde(default)]
@@ -102,8 +102,8 @@ pub(crate) struct NetworkRecord {
 /// An endpoint of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointRecord {
-    /// If two hosts have an endpoint with the same MAC or IP address, the one with the higher number is newer. It corresponds
-    /// to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
+    /// If two hosts have an endpoint with the same MAC or IP address, the one with the higher number is newer. It
+    /// corresponds to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
     #[serde(rename = "claim")]
     pub(super) sequence: u64,
     /// Addresses and names.

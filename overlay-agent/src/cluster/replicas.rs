@@ -22,8 +22,8 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 
 /// The last complete state of each host, even if the host is unreachable.
 ///
-/// After a restart of an agent, the state of its old process is used until the new process has written everything. So its
-/// containers stay connected.
+/// After a restart of an agent, the state of its old process is used until the new process has written everything. So
+/// its containers stay connected.
 pub(super) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
@@ -117,8 +117,8 @@ impl Replicas {
         self.heartbeat_age(address) < HEARTBEAT_TIMEOUT
     }
 
-    /// Whether a host is certainly more than an echo of a process that has ended. One with the id of this host is then a copy of it, and not
-    /// this host at its previous address.
+    /// Whether a host is certainly more than an echo of a process that has ended. One with the id of this host is then
+    /// a copy of it, and not this host at its previous address.
     pub(super) fn is_lasting(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)

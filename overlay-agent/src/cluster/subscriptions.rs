@@ -21,8 +21,8 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
 /// How long this host waits for the state of the others before it advertises its own.
 ///
-/// It needs their state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too, and which
-/// numbers they had before the agent was restarted.
+/// It needs their state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too, and
+/// which numbers they had before the agent was restarted.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);

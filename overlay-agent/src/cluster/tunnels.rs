@@ -1,7 +1,7 @@
 //! What the hosts know about each other for their WireGuard tunnels, and about NAT between them.
 //!
-//! A host behind NAT cannot be reached at its own address, and another host may have the same one. So the others know it
-//! by its address in the tunnels, as soon as it has an encrypted network and has learned that it is behind NAT.
+//! A host behind NAT cannot be reached at its own address, and another host may have the same one. So the others know
+//! it by its address in the tunnels, as soon as it has an encrypted network and has learned that it is behind NAT.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

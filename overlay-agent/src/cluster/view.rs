@@ -46,8 +46,8 @@ impl View {
         }
     }
 
-    /// Applies changed endpoints of another host. `None` if that needs a rebuild, because the host is not in the view, or
-    /// two endpoints have the same address.
+    /// Applies changed endpoints of another host. `None` if that needs a rebuild, because the host is not in the view,
+    /// or two endpoints have the same address.
     pub(super) fn apply_remote(
         &mut self,
         vni: Vni,

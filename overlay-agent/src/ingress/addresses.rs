@@ -12,8 +12,8 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own address in a network.
 pub(super) type Target = (Vni, IpAddr);
 
-/// Keeps the addresses that the targets have already, and chooses free ones for the others. `subnets` are the IPv4 ingress addresses of
-/// this host in each network. Targets for which no address is left are missing in the result.
+/// Keeps the addresses that the targets have already, and chooses free ones for the others. `subnets` are the IPv4
+/// ingress addresses of this host in each network. Targets for which no address is left are missing in the result.
 pub(super) fn assign(
     existing: &BTreeMap<Target, IpAddr>,
     targets: &BTreeSet<Target>,

@@ -1,8 +1,8 @@
 //! The routing mesh: publishes the ports of containers on every host of their overlay, if the network has `ingress`.
 //!
-//! [`Ingress::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The other hosts learn them
-//! with the containers. [`Ingress::write`] makes this host send connections to the containers of all hosts: rules that choose one, and an
-//! ingress address with a route for each container on another host.
+//! [`Ingress::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
+//! other hosts learn them with the containers. [`Ingress::write`] makes this host send connections to the containers of
+//! all hosts: rules that choose one, and an ingress address with a route for each container on another host.
 
 mod addresses;
 mod notifications;
@@ -69,7 +69,8 @@ impl Ingress {
         Ok(())
     }
 
-    /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever. Can be cancelled.
+    /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever.
+    /// Can be cancelled.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
         match &mut self.notifications {
             Some(notifications) => notifications.changed().await.map(drop),

@@ -63,7 +63,8 @@ impl IngressNetwork<'_> {
     }
 }
 
-/// The hosts of all networks. If two hosts have the same addresses for a moment after a partition, the first one is kept.
+/// The hosts of all networks. If two hosts have the same addresses for a moment after a partition, the first one is
+/// kept.
 pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     let mut hosts: Vec<IngressHost> = Vec::new();
     for host in networks.iter().flat_map(IngressNetwork::hosts) {
@@ -76,8 +77,8 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
 
 /// The ports of this host, and what an administrator should correct.
 ///
-/// A container of this host that has published a port on this host only keeps it. If two networks have a port, the one with containers on
-/// this host gets the connections, otherwise that with the lower VNI.
+/// A container of this host that has published a port on this host only keeps it. If two networks have a port, the one
+/// with containers on this host gets the connections, otherwise that with the lower VNI.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<Target, IpAddr>,

@@ -1,5 +1,5 @@
-//! Follows the containers of this host by the kernel's notifications. So a new container does not make the agent read the
-//! entries for those of all other hosts.
+//! Follows the containers of this host by the kernel's notifications. So a new container does not make the agent read
+//! the entries for those of all other hosts.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -63,15 +63,16 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each container of this host has its entries. If not, it is being connected, or the agent has deleted them,
-    /// see [`Overlay::repair_local`].
+    /// Whether each container of this host has its entries. If not, it is being connected, or the agent has deleted
+    /// them, see [`Overlay::repair_local`].
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()
     }
 }
 
-/// Whether a container on another host has the MAC or IP address of an entry. Then its entries may have to be written again.
+/// Whether a container on another host has the MAC or IP address of an entry. Then its entries may have to be written
+/// again.
 fn is_on_another_host(entry: Entry, remote: &RemoteNetwork) -> bool {
     match entry {
         Entry::Tunnel { mac, .. } | Entry::Port { mac } => remote.endpoints.contains_key(&mac),

@@ -1,7 +1,8 @@
 //! Reads and writes the tables of the overlays in this host's kernel.
 //!
-//! [`OverlayTables::update`] reads the containers of this host, and writes those of the other hosts: forwarding entries, neighbour
-//! entries, and the hosts from which the firewall accepts VXLAN packets. [`watch_overlays`] says when to call it again.
+//! [`OverlayTables::update`] reads the containers of this host, and writes those of the other hosts: forwarding
+//! entries, neighbour entries, and the hosts from which the firewall accepts VXLAN packets. [`watch_overlays`] says
+//! when to call it again.
 
 mod entry;
 mod local;
@@ -48,7 +49,8 @@ pub struct OverlayTables {
     devices: BTreeMap<Vni, Devices>,
     /// The networks of other control planes at the last update.
     foreign: Vec<Vni>,
-    /// The entries of this host's containers, as of the last update and the notifications since then. `None`: they must be read.
+    /// The entries of this host's containers, as of the last update and the notifications since then. `None`: they must
+    /// be read.
     local: Option<Vec<ListedEntry>>,
     /// What the firewall accepts, as of the last update.
     senders: Vec<Senders>,
@@ -76,8 +78,8 @@ pub struct Update {
 impl OverlayTables {
     /// Opens the netlink sockets.
     ///
-    /// Entries that a previous process wrote for a host stay for `stale_time`, or until all endpoints of the host are known
-    /// ([`OverlayTables::add_complete_hosts`]).
+    /// Entries that a previous process wrote for a host stay for `stale_time`, or until all endpoints of the host are
+    /// known ([`OverlayTables::add_complete_hosts`]).
     ///
     /// # Errors
     /// If no netlink socket can be opened, or the kernel refuses the upgrade from 1d1cf5d.
@@ -106,13 +108,14 @@ impl OverlayTables {
         self.devices.get(&vni).map(|devices| devices.bridge)
     }
 
-    /// Adds the tunnel addresses of hosts whose endpoints are all known. [`OverlayTables::update`] deletes their stale entries.
+    /// Adds the tunnel addresses of hosts whose endpoints are all known. [`OverlayTables::update`] deletes their stale
+    /// entries.
     pub fn add_complete_hosts(&mut self, hosts: impl IntoIterator<Item = IpAddr>) {
         self.complete_hosts.extend(hosts);
     }
 
-    /// Whether entries that a previous process wrote for a host must stay, because its endpoints are not all known yet. `vtep`
-    /// is the host's tunnel address.
+    /// Whether entries that a previous process wrote for a host must stay, because its endpoints are not all known yet.
+    /// `vtep` is the host's tunnel address.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
         Instant::now() < self.stale_until && !self.complete_hosts.contains(&vtep)
@@ -120,8 +123,8 @@ impl OverlayTables {
 
     /// Reads the networks of this host, and makes the entries for other hosts equal to `remote`.
     ///
-    /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts VXLAN
-    /// packets from the hosts that receive broadcasts.
+    /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts
+    /// VXLAN packets from the hosts that receive broadcasts.
     ///
     /// # Errors
     /// If the kernel does not list its links, addresses or entries.
@@ -159,8 +162,8 @@ impl OverlayTables {
         Ok(Update { networks: managed.map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect(), problems })
     }
 
-    /// Reads the networks of this host again, after these notifications. Returns `None` if something else than containers
-    /// of this host has changed. Then call [`OverlayTables::update`].
+    /// Reads the networks of this host again, after these notifications. Returns `None` if something else than
+    /// containers of this host has changed. Then call [`OverlayTables::update`].
     ///
     /// # Errors
     /// If the kernel does not list its links or addresses.
@@ -188,8 +191,8 @@ impl OverlayTables {
         Ok(Some(networks))
     }
 
-    /// Writes the hosts that may send VXLAN packets again, if any rule of the firewall has changed: ADD and `cnm repair` create deleted
-    /// rules without hosts. Returns one sentence for each change that the kernel has refused.
+    /// Writes the hosts that may send VXLAN packets again, if any rule of the firewall has changed: ADD and `cnm
+    /// repair` create deleted rules without hosts. Returns one sentence for each change that the kernel has refused.
     ///
     /// A subscription to the changes would slow down kube-proxy, because the kernel then describes each of its rules.
     pub fn restore_senders(&mut self) -> Vec<String> {
@@ -223,7 +226,8 @@ impl OverlayTables {
     ) -> Result<Vec<String>, KernelError> {
         let mut changes = Vec::new();
         for ((vni, mac), previous) in endpoints {
-            // A network of another control plane, or one whose devices are being created or deleted. The next update sees it.
+            // A network of another control plane, or one whose devices are being created or deleted. The next update
+            // sees it.
             let Some(&devices) = self.devices.get(vni) else { continue };
             let current = remote.get(vni).and_then(|network| network.endpoints.get(mac));
             let [old, new]: [Vec<_>; 2] = [previous.as_ref(), current].map(|endpoint| {
@@ -239,7 +243,8 @@ impl OverlayTables {
         self.apply(&changes)
     }
 
-    /// Gives the overlays whose tunnel address this host does not have any more another one: that of their interface, or `host_address`.
+    /// Gives the overlays whose tunnel address this host does not have any more another one: that of their interface,
+    /// or `host_address`.
     ///
     /// # Errors
     /// If the kernel does not list its links or addresses.

@@ -37,7 +37,8 @@ pub fn watch_overlays() -> io::Result<Notifications> {
     Ok(notifications)
 }
 
-/// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must not be woken for them.
+/// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must
+/// not be woken for them.
 fn without_remote_entries() -> [sock_filter; 7] {
     /// Offsets of `nlmsg_type` and of `ndm_flags`.
     const KIND: u32 = 4;
@@ -57,8 +58,8 @@ fn without_remote_entries() -> [sock_filter; 7] {
     ]
 }
 
-/// Whether a datagram has a notification that can concern an overlay. Those about the host's own ARP entries, which change every few
-/// seconds, do not.
+/// Whether a datagram has a notification that can concern an overlay. Those about the host's own ARP entries, which
+/// change every few seconds, do not.
 fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);

@@ -53,8 +53,8 @@ pub(super) struct Overlay<'a> {
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     Owner::network_of_alias(&device.alias)?;
-    // Networks without a control plane: if their configuration lists the hosts, the device learns, and if it lists the containers, the
-    // device floods nothing.
+    // Networks without a control plane: if their configuration lists the hosts, the device learns, and if it lists the
+    // containers, the device floods nothing.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }

@@ -21,8 +21,8 @@ impl Overlay<'_> {
 
     /// Plans the changes after which the entries for other hosts are those of `remote`.
     ///
-    /// `previous_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps` selects stay
-    /// even if they are not in `remote`.
+    /// `previous_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps`
+    /// selects stay even if they are not in `remote`.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
@@ -51,7 +51,8 @@ impl Overlay<'_> {
         let devices = self.devices();
         let mut required: Vec<(u32, Entry)> =
             remote.vteps.iter().map(|vtep| (devices.vxlan, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
-        // A MAC address that is on this host belongs to a container that has moved here. The other host may not know it yet.
+        // A MAC address that is on this host belongs to a container that has moved here. The other host may not know it
+        // yet.
         let local = self.local_macs();
         for (mac, endpoint) in remote.endpoints.iter().filter(|(mac, _)| !local.contains(mac)) {
             required.extend(endpoint_entries(devices, *mac, endpoint));
@@ -70,9 +71,9 @@ impl Overlay<'_> {
 
     /// Whether a control plane has created an entry for another host.
     ///
-    /// The flag `extern_learn` is not enough. If ADD replaces such an entry by a static one for a container, the flag stays, so
-    /// the link is compared, too. And the kernel shows the flag of the first entry for broadcasts on all of them, so
-    /// `previous_hosts` is compared, too.
+    /// The flag `extern_learn` is not enough. If ADD replaces such an entry by a static one for a container, the flag
+    /// stays, so the link is compared, too. And the kernel shows the flag of the first entry for broadcasts on all of
+    /// them, so `previous_hosts` is compared, too.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
@@ -82,8 +83,8 @@ impl Overlay<'_> {
 
     /// Restores entries of this host's containers that the agent has deleted or replaced.
     ///
-    /// That happens if a container moves to this host, and ADD creates its entries after the agent has read the tables and
-    /// before it changes them.
+    /// That happens if a container moves to this host, and ADD creates its entries after the agent has read the tables
+    /// and before it changes them.
     pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
         for (mac, port) in self.static_ports() {
@@ -122,7 +123,8 @@ pub(super) fn endpoint_entries(
     forwarding.into_iter().chain(neighbours)
 }
 
-/// Whether an entry for another host must be created or replaced. Static entries of other programs and administrators stay.
+/// Whether an entry for another host must be created or replaced. Static entries of other programs and administrators
+/// stay.
 fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;

@@ -5,8 +5,8 @@ use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 
 use super::statistics::Rejection;
 
-/// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented. Some
-/// firewalls drop fragments.
+/// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented.
+/// Some firewalls drop fragments.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
 /// The largest payload of a datagram.
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
@@ -80,8 +80,8 @@ fn cipher(key: &[u8; KEY_SIZE]) -> XChaCha20Poly1305 {
 pub(super) struct Header {
     /// Session of the sender: a random number for each process.
     pub(super) from: u64,
-    /// Session of the receiver, or 0 if the sender does not know it yet. After a restart, the receiver has another session, so
-    /// it refuses datagrams that were recorded before.
+    /// Session of the receiver, or 0 if the sender does not know it yet. After a restart, the receiver has another
+    /// session, so it refuses datagrams that were recorded before.
     pub(super) to: u64,
     /// Number of the datagram. The sender never uses a number twice.
     pub(super) counter: u64,

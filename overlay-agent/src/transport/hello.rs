@@ -15,7 +15,8 @@ pub(super) struct Hello {
     pub(super) version: u8,
     /// Where it expects datagrams. If they arrive from another address, the host is behind NAT.
     pub(super) address: SocketAddr,
-    /// From where the datagrams of the receiver arrive, if any has. Otherwise, a host behind NAT would not know that it is.
+    /// From where the datagrams of the receiver arrive, if any has. Otherwise, a host behind NAT would not know that it
+    /// is.
     #[serde(default)]
     pub(super) seen: Option<SocketAddr>,
 }

@@ -1,7 +1,7 @@
 //! Sends and receives the messages of all chitchat instances, encrypted, over one UDP port.
 //!
-//! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver. If the
-//! receiver's number is wrong, the receiver refuses the datagram, and answers with an empty one, which has the
+//! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver.
+//! If the receiver's number is wrong, the receiver refuses the datagram, and answers with an empty one, which has the
 //! right number. So recorded datagrams cannot be sent to a later process again, and no clock is needed.
 
 mod datagram;
@@ -176,8 +176,8 @@ struct Worker<D> {
     /// Number of the last datagram that was sent.
     counter: u64,
     peers: HashMap<SocketAddr, Peer>,
-    /// The received datagrams, by the session of their sender. Never removed, so that none can be replayed while this process
-    /// runs.
+    /// The received datagrams, by the session of their sender. Never removed, so that none can be replayed while this
+    /// process runs.
     sessions: HashMap<u64, Session>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,

@@ -1,6 +1,7 @@
 //! Limits the number of agent processes that chitchat knows.
 //!
-//! Most of its messages contain a list of all processes that ran lately. If the list exceeds one message, chitchat panics.
+//! Most of its messages contain a list of all processes that ran lately. If the list exceeds one message, chitchat
+//! panics.
 
 use std::collections::HashSet;
 

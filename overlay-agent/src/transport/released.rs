@@ -1,6 +1,7 @@
 //! Datagrams of the released version 1d1cf5d, which every later version must understand.
 //!
-//! `released-1d1cf5d.txt` has those that the host 192.0.2.1 sent to another one, while both connected their first container.
+//! `released-1d1cf5d.txt` has those that the host 192.0.2.1 sent to another one, while both connected their first
+//! container.
 
 use std::collections::HashMap;
 

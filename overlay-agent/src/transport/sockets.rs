@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::host::is_tunnel_address;
 
-/// How long the previous sockets of this process may use the port. When the agent takes another address, their tasks end a moment later.
+/// How long the previous sockets of this process may use the port. When the agent takes another address, their tasks
+/// end a moment later.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
@@ -51,8 +52,8 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
         }
     };
 
-    // A host that joins receives the states of many hosts at once. Ignore errors: without CAP_NET_ADMIN, chitchat repeats
-    // what the default buffer could not hold.
+    // A host that joins receives the states of many hosts at once. Ignore errors: without CAP_NET_ADMIN, chitchat
+    // repeats what the default buffer could not hold.
     let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));
     Ok(socket)
 }

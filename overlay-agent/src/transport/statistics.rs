@@ -18,8 +18,8 @@ pub(crate) enum Rejection {
     OtherVersion,
     /// It cannot be decrypted with any of this host's keys.
     WrongKey,
-    /// It is for another session. That is normal for the first datagram after a start. Otherwise it may be a recorded datagram
-    /// that an attacker has sent again.
+    /// It is for another session. That is normal for the first datagram after a start. Otherwise it may be a recorded
+    /// datagram that an attacker has sent again.
     Unconfirmed,
     /// It has arrived before, or is much older than the newest one.
     Replayed,
@@ -42,7 +42,8 @@ pub(crate) struct Statistics {
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
     /// The other addresses than its own from which datagrams of this host arrive. Empty unless it is behind NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
-    /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is still valid.
+    /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is
+    /// still valid.
     pub(crate) authenticated: BTreeSet<SocketAddr>,
     /// Whether a key was removed from the configuration while this process ran.
     pub(crate) has_removed_key: bool,

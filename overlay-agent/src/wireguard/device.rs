@@ -29,7 +29,8 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Creates the device if it does not exist. `address` is that in the tunnels, and `endpoint` that which other hosts reach.
+    /// Creates the device if it does not exist. `address` is that in the tunnels, and `endpoint` that which other hosts
+    /// reach.
     pub(super) fn open(address: Ipv6Addr, endpoint: SocketAddr) -> Result<Self, KernelError> {
         let mut linux = Linux::open(None)?;
         let spec = LinkSpec::new(NAME, LinkKind::Other("wireguard".to_owned()));
@@ -53,7 +54,8 @@ impl Device {
         self.endpoint
     }
 
-    /// Restores what is missing, and returns the public key and the peers. A device that was down has lost its address and its routes.
+    /// Restores what is missing, and returns the public key and the peers. A device that was down has lost its address
+    /// and its routes.
     pub(super) fn restore(&mut self) -> Result<(PublicKey, BTreeMap<PublicKey, Peer>), KernelError> {
         let mut settings = self.wireguard.read(NAME)?;
         if settings.public_key.is_none() || settings.port != self.endpoint.port() {
@@ -67,8 +69,9 @@ impl Device {
 
         let name = LinkName::Name(NAME.to_owned());
         let link = self.linux.link(Netns::Host, &name)?.unwrap_or_default();
-        // Only this host and the other hosts may send packets into the tunnels, and only to each other. Otherwise this host would
-        // forward forged VXLAN packets of containers and of its LAN, and the receiver would take them for its own.
+        // Only this host and the other hosts may send packets into the tunnels, and only to each other. Otherwise this
+        // host would forward forged VXLAN packets of containers and of its LAN, and the receiver would take them for
+        // its own.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
         changes.extend(self.mtu()?.filter(|mtu| *mtu != link.mtu).map(|mtu| Change::Mtu(name.clone(), mtu)));
@@ -90,8 +93,8 @@ impl Device {
         Ok((public_key, settings.peers))
     }
 
-    /// The MTU: that of the interface with this host's address, minus the headers of WireGuard. `None` if the host has no interface to
-    /// others at the moment.
+    /// The MTU: that of the interface with this host's address, minus the headers of WireGuard. `None` if the host has
+    /// no interface to others at the moment.
     fn mtu(&mut self) -> Result<Option<u32>, KernelError> {
         let addresses = self.linux.all_addresses(Netns::Host)?;
         let index = addresses.iter().find(|(_, net)| net.addr() == self.endpoint.ip()).map(|(index, _)| *index);
@@ -120,7 +123,8 @@ impl Device {
         self.set_keepalive(connected)
     }
 
-    /// Changes peers. One that gets another address is contacted at once: the kernel sends a packet when the keepalive is switched on.
+    /// Changes peers. One that gets another address is contacted at once: the kernel sends a packet when the keepalive
+    /// is switched on.
     pub(super) fn change_peers(
         &mut self,
         mut changes: Vec<(PublicKey, PeerChange)>,

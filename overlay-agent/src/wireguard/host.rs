@@ -17,7 +17,8 @@ pub(crate) struct Tunnel {
     pub(crate) endpoint: SocketAddr,
     /// The keys of the cluster that it has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// From where packets of the hosts behind NAT arrive. Only seeds advertise it, so that the state does not grow with the square of the hosts.
+    /// From where packets of the hosts behind NAT arrive. Only seeds advertise it, so that the state does not grow with
+    /// the square of the hosts.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The host through which it reaches hosts without a direct connection.

@@ -37,7 +37,8 @@ pub(crate) type Fingerprint = u64;
 
 /// The preshared keys of WireGuard that belong to the keys of the cluster, in the same order.
 ///
-/// A host can only connect with one of them. So a machine with a stolen key is disconnected when the cluster's key is rotated.
+/// A host can only connect with one of them. So a machine with a stolen key is disconnected when the cluster's key is
+/// rotated.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
@@ -61,8 +62,8 @@ impl PresharedKeys {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
-    /// The first key that another host has, too. While the cluster's key is being rotated, the hosts can have several: `is_first` says
-    /// that the order of this host counts, not that of the other one.
+    /// The first key that another host has, too. While the cluster's key is being rotated, the hosts can have several:
+    /// `is_first` says that the order of this host counts, not that of the other one.
     pub(super) fn common(&self, offered: &[Fingerprint], is_first: bool) -> Option<[u8; KEY_SIZE]> {
         let first = if is_first {
             self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint))

@@ -1,10 +1,11 @@
 //! Encrypts the traffic of containers between hosts with WireGuard.
 //!
-//! [`Tunnels`] creates the device `cnmwg`, which has an address of its own, and a peer for each other host. The VXLAN devices of encrypted
-//! networks use this address. The hosts learn the public keys of each other from the replicated state of the cluster, so no other
-//! key is needed than that of the cluster.
+//! [`Tunnels`] creates the device `cnmwg`, which has an address of its own, and a peer for each other host. The VXLAN
+//! devices of encrypted networks use this address. The hosts learn the public keys of each other from the replicated
+//! state of the cluster, so no other key is needed than that of the cluster.
 //!
-//! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. It has the private key; no file does.
+//! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. It has the private key;
+//! no file does.
 
 mod device;
 mod host;
@@ -44,7 +45,8 @@ impl Tunnels {
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })
     }
 
-    /// Restores what the device has lost, and makes its peers equal to the other hosts. Returns what they must know about this one.
+    /// Restores what the device has lost, and makes its peers equal to the other hosts. Returns what they must know
+    /// about this one.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],

@@ -1,4 +1,5 @@
-//! Decides how this host connects with each other one: with which key, at which address, and whether through a third host.
+//! Decides how this host connects with each other one: with which key, at which address, and whether through a third
+//! host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -11,8 +12,8 @@ use crate::host::{HostId, tunnel_address};
 
 /// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
-/// How often each address is tried until two hosts behind NAT use a relay. Their routers let the packets of the other side pass only after
-/// the first attempt of their own.
+/// How often each address is tried until two hosts behind NAT use a relay. Their routers let the packets of the other
+/// side pass only after the first attempt of their own.
 const ROUNDS: usize = 2;
 /// Without a new handshake for this time, WireGuard closes a connection (`REJECT_AFTER_TIME`).
 const SESSION_TIMEOUT: Duration = Duration::from_secs(180);
@@ -54,7 +55,8 @@ pub(super) struct Plan {
 }
 
 impl Planner {
-    /// Compares the peers of the device with the other hosts, and returns the changes. `now` is the time since any moment.
+    /// Compares the peers of the device with the other hosts, and returns the changes. `now` is the time since any
+    /// moment.
     ///
     /// `keeps_unknown`: peers that are not in `hosts` stay, because this process does not know all hosts yet.
     pub(super) fn plan(
@@ -100,8 +102,8 @@ impl Planner {
         plan
     }
 
-    /// The address to write for a host: its first one if it is new or has another one now, and the next one if it does not answer.
-    /// `None`: WireGuard knows from where the host has last sent.
+    /// The address to write for a host: its first one if it is new or has another one now, and the next one if it does
+    /// not answer. `None`: WireGuard knows from where the host has last sent.
     fn choose_endpoint(
         &mut self,
         this: &OwnHost<'_>,
@@ -135,10 +137,11 @@ impl Planner {
         Some(chosen)
     }
 
-    /// The host through which this one reaches another one: both are behind NAT, and no address of the other one has answered.
+    /// The host through which this one reaches another one: both are behind NAT, and no address of the other one has
+    /// answered.
     ///
-    /// Both sides must choose the same host. So it is one of the seeds that observe both, and of these the one with the lowest
-    /// id.
+    /// Both sides must choose the same host. So it is one of the seeds that observe both, and of these the one with the
+    /// lowest id.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -172,8 +175,8 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// The addresses at which a host may answer: its public one, where seeds observe it, if it is behind NAT, then its own one, for hosts in the
-/// same network.
+/// The addresses at which a host may answer: its public one, where seeds observe it, if it is behind NAT, then its own
+/// one, for hosts in the same network.
 fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);

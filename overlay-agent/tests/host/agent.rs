@@ -13,7 +13,8 @@ fn conf() -> Conf {
 
 /// Three hosts with an agent and a container each.
 struct Hosts {
-    /// Must be the first field: agents are killed when they are dropped, and that must happen before their hosts are removed.
+    /// Must be the first field: agents are killed when they are dropped, and that must happen before their hosts are
+    /// removed.
     agents: Vec<Option<Running>>,
     containers: Vec<(Sandbox, AddResult)>,
     cluster: Cluster,

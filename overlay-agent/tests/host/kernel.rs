@@ -420,7 +420,8 @@ fn a_new_container_is_a_relevant_change_and_a_new_neighbour_of_the_host_is_not()
                 let changed = tokio::time::timeout(Duration::from_millis(milliseconds), notifications.changed()).await;
                 changed.map(Result::unwrap).is_ok()
             };
-            // The state of new links changes a few times, and late on a busy machine. So the neighbour changes until nothing else does.
+            // The state of new links changes a few times, and late on a busy machine. So the neighbour changes until
+            // nothing else does.
             for number in 10.. {
                 assert!(number < 30, "each change of a neighbour is relevant");
                 overlay.run(&format!("ip neigh replace 10.94.7.9 lladdr 02:00:00:00:00:{number} dev ov94 nud stale"));

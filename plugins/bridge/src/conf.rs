@@ -54,9 +54,11 @@ pub struct Bridge {
     pub(crate) masquerade: [Option<Backend>; 2],
     /// The gateway modes for IPv4 and IPv6; `None` behaves like the reference plugin.
     pub(crate) gateway_modes: [Option<GatewayMode>; 2],
-    /// The addresses that masqueraded IPv4 and IPv6 packets get. `None`: that of the interface by which a packet leaves.
+    /// The addresses that masqueraded IPv4 and IPv6 packets get. `None`: that of the interface by which a packet
+    /// leaves.
     pub(crate) outbound: [Option<IpAddr>; 2],
-    /// Interfaces of the host from which published ports can be reached at the endpoints' own addresses, also with the gateway mode `nat`.
+    /// Interfaces of the host from which published ports can be reached at the endpoints' own addresses, also with the
+    /// gateway mode `nat`.
     pub(crate) trusted: Vec<String>,
     /// The VRF of the host that has the bridge as a port.
     pub(crate) vrf: Option<String>,

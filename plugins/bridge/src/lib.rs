@@ -196,7 +196,8 @@ impl Bridge {
         self
     }
 
-    /// Lets containers reach their own published ports also if bridged frames pass the firewall (`bridge-nf-call-iptables`).
+    /// Lets containers reach their own published ports also if bridged frames pass the firewall
+    /// (`bridge-nf-call-iptables`).
     #[must_use]
     pub const fn with_hairpin(mut self) -> Self {
         self.hairpin = true;
@@ -229,8 +230,8 @@ impl Bridge {
 }
 
 impl Bridge {
-    /// The MAC address that is derived from the container's IP address. With it, ADD need not announce the address to all
-    /// ports of the bridge, because the neighbours' ARP entries stay valid.
+    /// The MAC address that is derived from the container's IP address. With it, ADD need not announce the address to
+    /// all ports of the bridge, because the neighbours' ARP entries stay valid.
     ///
     /// `None` keeps a random MAC address. A bridge without gateway may be connected to a LAN, whose switches remember
     /// where a MAC address was. A DHCP server knows the container by the MAC address that it had when it got its IP

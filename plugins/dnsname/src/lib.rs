@@ -1,4 +1,5 @@
-//! The CNI plugin `dnsname`: containers of a network find each other by name. They ask the program `cnm-resolver` at 127.0.0.11.
+//! The CNI plugin `dnsname`: containers of a network find each other by name. They ask the program `cnm-resolver` at
+//! 127.0.0.11.
 //!
 //! This crate parses the configuration. The crate `dns` writes the files that the resolver reads, and starts it.
 

@@ -1,5 +1,5 @@
-//! The dummy network driver: every endpoint is an interface in the sandbox that drops all packets. It gives a container an address
-//! without connecting it.
+//! The dummy network driver: every endpoint is an interface in the sandbox that drops all packets. It gives a container
+//! an address without connecting it.
 
 #![forbid(unsafe_code)]
 

@@ -12,7 +12,8 @@ pub(crate) struct Attachment {
     pub(crate) device: Option<String>,
     /// Whether the containers of the network can share firewall rules.
     ///
-    /// This requires that one of our drivers attached the container: its DEL removes the shared rules with the last container.
+    /// This requires that one of our drivers attached the container: its DEL removes the shared rules with the last
+    /// container.
     pub(crate) shared: bool,
 }
 
@@ -29,7 +30,8 @@ impl Attachment {
             }
         }
         let on_host = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
-        // Do not search by route for a macvlan: its traffic does not pass the host, although the host may have a route to it.
+        // Do not search by route for a macvlan: its traffic does not pass the host, although the host may have a route
+        // to it.
         let mut device = match on_host {
             Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,
@@ -46,7 +48,8 @@ impl Attachment {
             );
             return Err(Error::config(what).with_details("prevResult.interfaces has no interface on the host"));
         }
-        // `ptp` gives each container a device of its own, so its rules must not stay until the last container is removed.
+        // `ptp` gives each container a device of its own, so its rules must not stay until the last container is
+        // removed.
         let is_own_device = device.as_ref() == Some(&owner.host_link());
         let shared = device.is_some() && !is_own_device && is_attached_by_us(result, owner);
         Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shared })

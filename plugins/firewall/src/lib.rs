@@ -1,5 +1,5 @@
-//! The CNI plugin `firewall`: accepts the forwarded traffic of a container where firewall rules of other programs (Docker,
-//! kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
+//! The CNI plugin `firewall`: accepts the forwarded traffic of a container where firewall rules of other programs
+//! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
 //!
 //! This crate parses the configuration. The crate `netfilter` creates the rules.
 

@@ -26,8 +26,8 @@ pub(crate) enum Device {
 }
 
 impl Device {
-    /// Reads the keys. `runtimeConfig.deviceID` replaces `pciBusID`. If several keys are set, the first of this order counts, as in the
-    /// reference plugin.
+    /// Reads the keys. `runtimeConfig.deviceID` replaces `pciBusID`. If several keys are set, the first of this order
+    /// counts, as in the reference plugin.
     pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let runtime = request.runtime_config()?;
@@ -68,8 +68,8 @@ impl Device {
         })
     }
 
-    /// Whether the card has a driver that leaves it to a program, so that the kernel has no interface for it. `None` if the
-    /// configuration does not name a PCI device.
+    /// Whether the card has a driver that leaves it to a program, so that the kernel has no interface for it. `None` if
+    /// the configuration does not name a PCI device.
     pub(crate) fn is_driven_by_program(&self) -> Option<bool> {
         let Self::Pci(address) = self else { return None };
         let driver = fs::read_link(Path::new(PCI).join(address).join("driver")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The network driver `host-device`: gives an interface of the host to a container, for example a network card or one of its virtual
-//! functions (SR-IOV). DEL gives it back.
+//! The network driver `host-device`: gives an interface of the host to a container, for example a network card or one
+//! of its virtual functions (SR-IOV). DEL gives it back.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! The ipvlan network driver: every endpoint is a link in the sandbox with IP addresses of its own and the MAC address of a parent
-//! interface.
+//! The ipvlan network driver: every endpoint is a link in the sandbox with IP addresses of its own and the MAC address
+//! of a parent interface.
 
 #![forbid(unsafe_code)]
 

@@ -32,7 +32,8 @@ pub struct Macvlan {
     pub(crate) mac: Option<Mac>,
     /// `bcqueuelen`: broadcasts that may wait for delivery; `None` leaves it to the kernel.
     pub(crate) broadcast_queue: Option<u32>,
-    /// `bclim`: how many receivers a multicast address may have without waiting for delivery; `None` leaves it to the kernel.
+    /// `bclim`: how many receivers a multicast address may have without waiting for delivery; `None` leaves it to the
+    /// kernel.
     pub(crate) broadcast_cutoff: Option<i32>,
     /// The host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,

@@ -33,8 +33,8 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     LinkSpec { parent, mtu: network.mtu, up: true, initial_sysctls, ..LinkSpec::new(name, kind) }
 }
 
-/// Adds the host's addresses on the interface `link`, which all endpoints share, and its routes to the addresses `ips` of
-/// one endpoint. `wanted` are the addresses that the configuration names.
+/// Adds the host's addresses on the interface `link`, which all endpoints share, and its routes to the addresses `ips`
+/// of one endpoint. `wanted` are the addresses that the configuration names.
 pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpAddr], ips: &[Ip]) -> Result<(), Error> {
     for family in Family::BOTH {
         let leased = || ips.iter().filter(move |ip| Family::of(ip.address.addr()) == family);

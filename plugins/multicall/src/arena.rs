@@ -1,5 +1,5 @@
-//! A memory allocator for short processes. It returns consecutive pieces of a fixed block, and reuses only the last one. If the
-//! block is full, it uses the system's allocator.
+//! A memory allocator for short processes. It returns consecutive pieces of a fixed block, and reuses only the last
+//! one. If the block is full, it uses the system's allocator.
 //!
 //! Measured on an ADD of the bridge plugin (musl): 451,000 instructions and 153 system calls become 271,000 and 125.
 
@@ -9,7 +9,8 @@ use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// An allocator with a block of `SIZE` bytes. In a `static`, the kernel provides a page of the block only when it is used.
+/// An allocator with a block of `SIZE` bytes. In a `static`, the kernel provides a page of the block only when it is
+/// used.
 #[derive(Debug)]
 pub struct Arena<const SIZE: usize> {
     /// Offset of the first free byte.
@@ -36,8 +37,8 @@ impl<const SIZE: usize> Arena<SIZE> {
         (self.base().addr()..self.base().addr() + SIZE).contains(&pointer.addr())
     }
 
-    /// Reserves a piece of the block. Returns its offset, and the offset from which bytes were never used. `None` if it does
-    /// not fit.
+    /// Reserves a piece of the block. Returns its offset, and the offset from which bytes were never used. `None` if it
+    /// does not fit.
     fn reserve(&self, layout: Layout) -> Option<(usize, usize)> {
         let base = self.base().addr();
         let mut used = self.used.load(Ordering::Relaxed);
@@ -57,13 +58,13 @@ impl<const SIZE: usize> Arena<SIZE> {
     }
 }
 
-// SAFETY: pieces of the block do not overlap. `used` grows by compare-and-swap before the pointer to a piece is returned, and
-// only the owner of the last piece makes it smaller, in the same way. All bytes that were ever used are below `highest`,
-// because it grows before a piece is returned and never becomes smaller.
+// SAFETY: pieces of the block do not overlap. `used` grows by compare-and-swap before the pointer to a piece is
+// returned, and only the owner of the last piece makes it smaller, in the same way. All bytes that were ever used are
+// below `highest`, because it grows before a piece is returned and never becomes smaller.
 unsafe impl<const SIZE: usize> Sync for Arena<SIZE> {}
 
-// SAFETY: `alloc` returns a piece of the block that is aligned, large enough and not used by others, or memory of the system's
-// allocator. `dealloc` and `realloc` distinguish them by their address.
+// SAFETY: `alloc` returns a piece of the block that is aligned, large enough and not used by others, or memory of the
+// system's allocator. `dealloc` and `realloc` distinguish them by their address.
 unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match self.reserve(layout) {
@@ -74,7 +75,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
     }
 
-    /// Zeroes only bytes that were used before. So the kernel need not provide pages for the unused part of a large buffer.
+    /// Zeroes only bytes that were used before. So the kernel need not provide pages for the unused part of a large
+    /// buffer.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some((start, unused_from)) = self.reserve(layout) else {
             // SAFETY: the caller guarantees that `layout` is valid.
@@ -112,8 +114,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         if last || size <= layout.size() {
             return pointer;
         }
-        // SAFETY: the caller guarantees that `size` and this alignment are a valid layout. The old piece stays valid while it
-        // is copied, and the new one does not overlap it.
+        // SAFETY: the caller guarantees that `size` and this alignment are a valid layout. The old piece stays valid
+        // while it is copied, and the new one does not overlap it.
         unsafe {
             let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !new.is_null() {

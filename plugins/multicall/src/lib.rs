@@ -1,5 +1,5 @@
-//! One executable for all plugins. It is installed with the name of each plugin, as a hard link, and runs the plugin of that
-//! name.
+//! One executable for all plugins. It is installed with the name of each plugin, as a hard link, and runs the plugin of
+//! that name.
 //!
 //! With one executable the plugins need less space, and a network plugin calls `host-local` without a child process.
 

@@ -102,15 +102,16 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
 
 /// The backend that the host prefers.
 ///
-/// With IPVS, kube-proxy gives this link the addresses of all services. Only its rules of iptables tell them from those of the host:
-/// they accept packets to services before the rules of our iptables backend.
+/// With IPVS, kube-proxy gives this link the addresses of all services. Only its rules of iptables tell them from those
+/// of the host: they accept packets to services before the rules of our iptables backend.
 fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
     let has_ipvs = context.host.link(&LinkName::Name("kube-ipvs0".into()))?.is_some();
     let by_iptables = has_ipvs && (context.can_use)(Backend::Iptables);
     Ok(if by_iptables { Backend::Iptables } else { (context.preferred_backend)() })
 }
 
-/// The backend in whose syntax the conditions are written. `first` is the first word: options of iptables begin with `-` or `!`.
+/// The backend in whose syntax the conditions are written. `first` is the first word: options of iptables begin with
+/// `-` or `!`.
 fn condition_syntax(first: &str) -> Backend {
     if first.starts_with(['-', '!']) { Backend::Iptables } else { Backend::Nftables }
 }

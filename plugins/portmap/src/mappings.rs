@@ -96,8 +96,8 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 
 /// The ports that can be published for a container with these addresses.
 ///
-/// `0.0.0.0` and `::` stand for all addresses of the host. So in a network of the other family, they are not needed to select one:
-/// nerdctl sends `0.0.0.0` with each port.
+/// `0.0.0.0` and `::` stand for all addresses of the host. So in a network of the other family, they are not needed to
+/// select one: nerdctl sends `0.0.0.0` with each port.
 ///
 /// # Errors
 /// If a `hostIP` is an address of a family that the container does not have.

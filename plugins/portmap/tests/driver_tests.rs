@@ -45,7 +45,8 @@ impl TestSetup for PortmapSetup {
         kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>().unwrap();
     }
 
-    /// The sysctl of the bridge is set for all containers, so DEL keeps it. Routes stay in the sandbox until the link is deleted.
+    /// The sysctl of the bridge is set for all containers, so DEL keeps it. Routes stay in the sandbox until the link
+    /// is deleted.
     fn may_remain(case: &Case, line: &str) -> bool {
         // If `ingress` was removed from the configuration, its rules stay as long as the sandbox.
         let is_of_ingress = [" rule from ", " ingress addresses "].iter().any(|part| line.contains(part));

@@ -1,5 +1,5 @@
-//! The ptp network driver: a veth pair connects every endpoint with the host, without a bridge. The host has a route to each endpoint
-//! and is the gateway of all.
+//! The ptp network driver: a veth pair connects every endpoint with the host, without a bridge. The host has a route to
+//! each endpoint and is the gateway of all.
 
 #![forbid(unsafe_code)]
 
@@ -67,7 +67,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
         let port = owner.host_link();
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
-        // Router advertisements of a container must not configure the host, so the link is brought up after this is set.
+        // Router advertisements of a container must not configure the host, so the link is brought up after this is
+        // set.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{port}/accept_ra"), "0".to_owned())];
         let group = network_group(&owner.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&port, peer) };
@@ -92,8 +93,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 
         let mut endpoint = Vec::new();
         if has_family(&result.ips, Family::V6) {
-            // The host needs its link-local address to ask for the container's MAC address. So the first connections would
-            // wait until duplicate address detection has finished.
+            // The host needs its link-local address to ask for the container's MAC address. So the first connections
+            // would wait until duplicate address detection has finished.
             let key = format!("net/ipv6/conf/{port}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }

@@ -1,4 +1,5 @@
-//! The CNI plugin `sbr`, source-based routing: a container with several interfaces answers by the interface that has the address.
+//! The CNI plugin `sbr`, source-based routing: a container with several interfaces answers by the interface that has
+//! the address.
 
 #![forbid(unsafe_code)]
 

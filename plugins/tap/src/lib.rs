@@ -1,5 +1,5 @@
-//! The network driver `tap`: the endpoint is a tap, whose other end a program in the sandbox opens. Virtual machines in containers
-//! use it as their network card.
+//! The network driver `tap`: the endpoint is a tap, whose other end a program in the sandbox opens. Virtual machines in
+//! containers use it as their network card.
 
 #![forbid(unsafe_code)]
 

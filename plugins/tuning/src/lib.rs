@@ -1,6 +1,7 @@
 //! The CNI plugin `tuning`: sets sysctls of a container and attributes of its interface, such as MAC and MTU.
 //!
-//! This crate parses the configuration. `lifecycle` saves the original attributes, changes them, and restores them on DEL.
+//! This crate parses the configuration. `lifecycle` saves the original attributes, changes them, and restores them on
+//! DEL.
 
 #![forbid(unsafe_code)]
 

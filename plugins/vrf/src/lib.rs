@@ -1,5 +1,5 @@
-//! The CNI plugin `vrf`: puts the interface of a container into a VRF, which has a routing table of its own. So the subnets of several
-//! networks of a container may overlap.
+//! The CNI plugin `vrf`: puts the interface of a container into a VRF, which has a routing table of its own. So the
+//! subnets of several networks of a container may overlap.
 
 #![forbid(unsafe_code)]
 

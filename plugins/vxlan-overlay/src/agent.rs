@@ -1,4 +1,5 @@
-//! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host has.
+//! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host
+//! has.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -85,7 +86,8 @@ impl Check<'_> {
         Ok(object([("check", check)]))
     }
 
-    /// Reads the host subnets that the agent has saved, because it does not run. `None`: the host's address selects them.
+    /// Reads the host subnets that the agent has saved, because it does not run. `None`: the host's address selects
+    /// them.
     ///
     /// # Errors
     /// If this host has no host subnet yet, or got it so long ago that another host may have it.

@@ -29,8 +29,8 @@ pub struct Overlay {
     pub(crate) underlay: Option<String>,
     /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces from which the firewall accepts VXLAN packets while no list of hosts exists. Empty if `overlay-agent`
-    /// writes the list, except for its own interface.
+    /// The interfaces from which the firewall accepts VXLAN packets while no list of hosts exists. Empty if
+    /// `overlay-agent` writes the list, except for its own interface.
     pub(crate) sender_devices: Vec<String>,
     /// They refuse packets to the subnets of a VPN while its interface is down.
     pub(crate) last_resorts: Vec<Route>,
@@ -181,8 +181,8 @@ impl Overlay {
         format!("vx{}", self.vxlan.vni)
     }
 
-    /// Whether each host has a gateway address of its own. Otherwise all hosts have the same, and a container keeps its gateway
-    /// when it moves, but hosts do not reach the containers of other hosts.
+    /// Whether each host has a gateway address of its own. Otherwise all hosts have the same, and a container keeps its
+    /// gateway when it moves, but hosts do not reach the containers of other hosts.
     pub(crate) fn has_own_gateway(&self) -> bool {
         self.peers.control_plane().is_some() || self.subnets.is_some()
     }

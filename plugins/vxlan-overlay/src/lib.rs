@@ -1,7 +1,8 @@
-//! The CNI plugin `vxlan-overlay`, Docker's network driver "overlay": one layer 2 network for containers on several hosts.
+//! The CNI plugin `vxlan-overlay`, Docker's network driver "overlay": one layer 2 network for containers on several
+//! hosts.
 //!
-//! Each host has a Linux bridge for its containers, like a network of the plugin `bridge`. A VXLAN device is one more port of
-//! this bridge. It sends frames for containers on other hosts through any IP network (the underlay).
+//! Each host has a Linux bridge for its containers, like a network of the plugin `bridge`. A VXLAN device is one more
+//! port of this bridge. It sends frames for containers on other hosts through any IP network (the underlay).
 
 #![forbid(unsafe_code)]
 
@@ -89,8 +90,8 @@ the VXLAN device are deleted with the last container.";
         let mut network = self.bridge.network();
         for resource in &mut network.resources {
             if let SharedResource::Link(bridge) = resource {
-                // Another network of this host may have the same subnet. Without arp_ignore the host would answer ARP requests
-                // on this bridge for its address on the other one.
+                // Another network of this host may have the same subnet. Without arp_ignore the host would answer ARP
+                // requests on this bridge for its address on the other one.
                 bridge.initial_sysctls.push((format!("net/ipv4/conf/{}/arp_ignore", bridge.name), "1".to_owned()));
                 if self.bridge.is_gateway() {
                     bridge.mac = Some(self.gateway_mac());
@@ -101,7 +102,8 @@ the VXLAN device are deleted with the last container.";
         let vxlan = LinkSpec {
             mtu: self.bridge.mtu(),
             master: Some(self.bridge.device().to_owned()),
-            // The device only forwards frames of containers. It must not send its own neighbour discovery into the network.
+            // The device only forwards frames of containers. It must not send its own neighbour discovery into the
+            // network.
             initial_sysctls: vec![(format!("net/ipv6/conf/{name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&name, LinkKind::Vxlan(self.vxlan))
         };
@@ -182,9 +184,9 @@ the VXLAN device are deleted with the last container.";
 impl Overlay {
     /// The forwarding database of the VXLAN device.
     ///
-    /// If all hosts are gateways with the same MAC address, a static entry says that this MAC is on this host. An ARP request
-    /// of a container reaches the gateways of all hosts, and all of them answer. The kernel drops the answers from other hosts,
-    /// because they contradict the static entry.
+    /// If all hosts are gateways with the same MAC address, a static entry says that this MAC is on this host. An ARP
+    /// request of a container reaches the gateways of all hosts, and all of them answer. The kernel drops the answers
+    /// from other hosts, because they contradict the static entry.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
         if self.bridge.is_gateway() && self.vxlan.learning && !self.has_own_gateway() {
@@ -194,8 +196,9 @@ impl Overlay {
     }
 }
 
-/// Disables the learning of MAC addresses on the port of an endpoint. Its static entry is enough. Otherwise a container could
-/// send a frame with the MAC address of another one, and the control plane would redirect the traffic of that one on all hosts.
+/// Disables the learning of MAC addresses on the port of an endpoint. Its static entry is enough. Otherwise a container
+/// could send a frame with the MAC address of another one, and the control plane would redirect the traffic of that one
+/// on all hosts.
 fn disable_learning(resources: &mut Vec<Resource>, port: &str) {
     for resource in &mut *resources {
         if let Resource::Port { flags, .. } = resource {

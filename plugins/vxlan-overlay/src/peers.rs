@@ -1,4 +1,5 @@
-//! The other hosts of an overlay, and the forwarding entries and neighbours that the kernel needs to reach their containers.
+//! The other hosts of an overlay, and the forwarding entries and neighbours that the kernel needs to reach their
+//! containers.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -10,11 +11,13 @@ use model::{ControlPlane, FdbEntry, Flood, Mac, Neighbour};
 /// How this host finds out on which other host a container is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Peers {
-    /// Sends frames to unknown MAC addresses to each of these hosts, and learns from the answers (head-end replication).
+    /// Sends frames to unknown MAC addresses to each of these hosts, and learns from the answers (head-end
+    /// replication).
     Flood(Vec<IpAddr>),
     /// Sends frames to unknown MAC addresses to this multicast group, and learns from the answers.
     Group(IpAddr),
-    /// All containers are listed. Nothing is flooded or learned, and the bridge answers ARP and neighbour discovery itself.
+    /// All containers are listed. Nothing is flooded or learned, and the bridge answers ARP and neighbour discovery
+    /// itself.
     Static {
         /// The MAC addresses of the containers, and the addresses of their hosts (VTEP).
         fdb: Vec<(Mac, IpAddr)>,
@@ -28,8 +31,8 @@ pub(crate) enum Peers {
 
 impl Peers {
     /// Parses `controlPlane`, `peers`, `group`, `fdb` and `neighbours`. Only one of them is allowed, but `fdb` and
-    /// `neighbours` belong together, and an empty list of peers is ignored. If all are missing, `overlay-agent` is the control
-    /// plane.
+    /// `neighbours` belong together, and an empty list of peers is ignored. If all are missing, `overlay-agent` is the
+    /// control plane.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let control_plane = parse_control_plane(&conf)?;
@@ -115,8 +118,8 @@ impl Peers {
 
     /// The forwarding entries for the VXLAN device.
     ///
-    /// Each listed container needs two entries. The one of the bridge sends its frames to the VXLAN port. The one of the VXLAN
-    /// device names the host.
+    /// Each listed container needs two entries. The one of the bridge sends its frames to the VXLAN port. The one of
+    /// the VXLAN device names the host.
     pub(crate) fn fdb(&self) -> Vec<FdbEntry> {
         match self {
             Self::Flood(hosts) => hosts.iter().map(|host| FdbEntry::flood_to(*host)).collect(),

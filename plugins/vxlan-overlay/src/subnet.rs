@@ -1,7 +1,7 @@
 //! Divides the subnets of an overlay between its hosts, so that all hosts can have the same configuration.
 //!
-//! `overlay-agent` knows which host subnets a host has. Without it, the last bits of the host's tunnel address select one
-//! ([`model::preferred_part`]).
+//! `overlay-agent` knows which host subnets a host has. Without it, the last bits of the host's tunnel address select
+//! one ([`model::preferred_part`]).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -30,8 +30,8 @@ pub(crate) struct HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The addresses that this host assigns: its host subnets, or the configured ranges. Without a control plane, a subnet that is
-    /// not divided has none.
+    /// The addresses that this host assigns: its host subnets, or the configured ranges. Without a control plane, a
+    /// subnet that is not divided has none.
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -55,8 +55,8 @@ pub(crate) struct Division<'a> {
 }
 
 impl Division<'_> {
-    /// Divides the subnets in the configuration of host-local. `None` if nothing is to be divided, or another IPAM plugin
-    /// assigns the addresses.
+    /// Divides the subnets in the configuration of host-local. `None` if nothing is to be divided, or another IPAM
+    /// plugin assigns the addresses.
     pub(crate) fn apply(&self, request: &Request) -> Result<Option<Subnets>, Error> {
         let Some(ipam) = request.ipam()? else { return Ok(None) };
         if !matches!(ipam.text("type")?, Some("host-local" | "host-local-ipam")) {
@@ -87,8 +87,8 @@ impl Division<'_> {
 
     /// Returns the ranges of this host for a range of the configuration.
     ///
-    /// They have the subnet of the whole network. So a container can request an address in the host subnet of another host, and keeps its
-    /// address when it moves here.
+    /// They have the subnet of the whole network. So a container can request an address in the host subnet of another
+    /// host, and keeps its address when it moves here.
     fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
@@ -176,8 +176,8 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// The ranges of a host subnet without the addresses that containers on other hosts have. They have moved there, or another host had the same
-/// host subnet.
+/// The ranges of a host subnet without the addresses that containers on other hosts have. They have moved there, or
+/// another host had the same host subnet.
 fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();
@@ -204,7 +204,8 @@ fn add(address: IpAddr, offset: i8) -> IpAddr {
     }
 }
 
-/// The last address of a host subnet that containers can have. In IPv4, the one after it looks like a broadcast address.
+/// The last address of a host subnet that containers can have. In IPv4, the one after it looks like a broadcast
+/// address.
 fn last_address(host_subnet: IpNet) -> IpAddr {
     match host_subnet.broadcast() {
         last @ IpAddr::V4(_) => add(last, -1),

@@ -132,7 +132,8 @@ impl UnderlayConf {
         Ok(Underlay { local, local_device: local_device.map(|link| link.name), interfaces, device, mtu, vpn_subnets })
     }
 
-    /// Returns the local address, and the interface that has it. `v4` is the address family of the peers, if there are any.
+    /// Returns the local address, and the interface that has it. `v4` is the address family of the peers, if there are
+    /// any.
     fn local_address(
         &self,
         command: Command,
@@ -180,8 +181,8 @@ fn find_encrypted_underlay(command: Command, host: &dyn Host) -> Result<Link, Er
         .with_details("run: systemctl restart overlay-agent; if that does not help: journalctl -u overlay-agent"))
 }
 
-/// The local address if the configuration names neither an interface nor an address: the one that is in the list of hosts,
-/// or the first address of the interface with the default route. Also returns the interface that has it.
+/// The local address if the configuration names neither an interface nor an address: the one that is in the list of
+/// hosts, or the first address of the interface with the default route. Also returns the interface that has it.
 fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(IpAddr, Link), Error> {
     let hosts = peers.hosts();
     for peer in hosts.iter().filter(|peer| !peer.is_multicast()) {
@@ -219,7 +220,8 @@ fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>,
     }
 }
 
-/// The first address of an interface. If `v4` is not set, IPv4 is preferred, so that all hosts choose the same address family.
+/// The first address of an interface. If `v4` is not set, IPv4 is preferred, so that all hosts choose the same address
+/// family.
 fn first_address(host: &dyn Host, device: &Link, v4: Option<bool>) -> Result<Option<IpAddr>, Error> {
     let mut addresses = host.addresses(device.index).map_err(kernel_error)?;
     addresses.retain(|net| !net.addr().is_loopback() && v4.is_none_or(|v4| net.addr().is_ipv4() == v4));
@@ -244,7 +246,8 @@ fn is_local(route: &Option<RouteLookup>) -> bool {
 
 /// Returns the smallest MTU of all routes to peers: that of the route, or else of its interfaces.
 ///
-/// A peer without a route is an error for CHECK and `cnm status`. ADD ignores it, since the peer may be reachable later.
+/// A peer without a route is an error for CHECK and `cnm status`. ADD ignores it, since the peer may be reachable
+/// later.
 fn path_mtu(
     request: &Request,
     host: &dyn Host,
@@ -296,7 +299,8 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
     if command == Command::Add {
         let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().map(|route| route.dst);
-        // Routes with a shorter prefix replace the default route. Without them, the host must still reach other machines.
+        // Routes with a shorter prefix replace the default route. Without them, the host must still reach other
+        // machines.
         subnets.extend(
             routes.filter(|dst| {
                 dst.prefix_len() == dst.max_prefix_len() || (dst.contains(&local) && dst.prefix_len() >= 8)

@@ -4,7 +4,8 @@ use cni::json::Node;
 use ipnet::IpNet;
 use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_part};
 
-/// Whether a response is of an agent that writes the VXLAN senders to the sets of a previous firewall layout, like 1d1cf5d.
+/// Whether a response is of an agent that writes the VXLAN senders to the sets of a previous firewall layout, like
+/// 1d1cf5d.
 pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }

@@ -39,7 +39,8 @@ fn an_encrypted_network_is_refused_with_the_name_of_the_missing_module() {
     );
 }
 
-/// Parses a configuration with all keys that concern the agent, which gives a response. Also returns the agent's request.
+/// Parses a configuration with all keys that concern the agent, which gives a response. Also returns the agent's
+/// request.
 fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_json::Value) {
     let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "port": 4790,
         "encrypted": true, "ingress": true, "isGateway": true, "runtimeConfig": {"ips": ["10.94.9.9"]},
@@ -98,8 +99,8 @@ fn request_and_responses_are_those_of_agent_protocol() {
     assert_eq!(error, cni::Error::config("what").with_details("remedy"));
 }
 
-/// A host with the interface up0 (MTU 1500, 192.0.2.1/24, 2001:db8::1/64), the address 203.0.113.1 on lo, a route with MTU 1300 to
-/// 198.51.100.0/24, the device of `overlay-agent` for encrypted networks, and a VPN with a single address.
+/// A host with the interface up0 (MTU 1500, 192.0.2.1/24, 2001:db8::1/64), the address 203.0.113.1 on lo, a route with
+/// MTU 1300 to 198.51.100.0/24, the device of `overlay-agent` for encrypted networks, and a VPN with a single address.
 fn host() -> FakeKernel {
     let mut kernel = FakeKernel::without_sandbox();
     let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));

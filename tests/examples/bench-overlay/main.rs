@@ -89,7 +89,8 @@ impl Bench {
         self.cluster.host(number).attach(&conf.subnet("10.94.0.0/16").with_nat(), name)
     }
 
-    /// Waits until all changes have arrived, and returns the time on each of these hosts until the last one about `mac`.
+    /// Waits until all changes have arrived, and returns the time on each of these hosts until the last one about
+    /// `mac`.
     fn measure(&self, recorder: Recorder, start: SystemTime, mac: &str, hosts: &[usize]) -> Vec<Duration> {
         wait(SETTLE);
         recorder.finish().delays(mac, start, hosts)
@@ -127,7 +128,8 @@ impl Bench {
         row("new container known to 23 other hosts, p99", "", &milliseconds(slow));
     }
 
-    /// Many containers on one host at once. They share one interface, because creating 200 takes longer than telling about them.
+    /// Many containers on one host at once. They share one interface, because creating 200 takes longer than telling
+    /// about them.
     fn burst(&self) {
         let recorder = self.cluster.record_changes();
         let start = SystemTime::now();
@@ -152,9 +154,11 @@ impl Bench {
         row("host joins a network with 1,000 containers", "up to 30 s", &milliseconds(times[0]));
     }
 
-    /// Processor time of the agents for one new container, with the kernel and the names. There are more than 1,000 already.
+    /// Processor time of the agents for one new container, with the kernel and the names. There are more than 1,000
+    /// already.
     fn cost(&self) {
-        // The agents compare everything every ten seconds. That must happen equally often with and without new containers.
+        // The agents compare everything every ten seconds. That must happen equally often with and without new
+        // containers.
         const PERIOD: Duration = Duration::from_secs(20);
         const COUNT: u32 = 140;
         // Three hosts share the new containers, so that none has more than 50.
@@ -222,8 +226,8 @@ impl Bench {
         row("dead host forgotten by all", "7 to 11 s", &milliseconds(percentile(&mut times, 100)));
     }
 
-    /// Adds containers to a host by entries for its first container's interface. Their MAC addresses begin with `02:00` and the
-    /// host's number.
+    /// Adds containers to a host by entries for its first container's interface. Their MAC addresses begin with `02:00`
+    /// and the host's number.
     fn add_endpoints(&self, number: usize, count: usize) {
         let host = self.cluster.host(number);
         let port = self.containers[number - 1].1.host_link();

@@ -88,7 +88,8 @@ fn prepare(docker: &Docker<&Host>, number: u8, agents: &mut Vec<Running>) -> San
 /// Starts a container on the first host, and measures when each watcher gets an answer.
 fn start_container(docker: &Docker<&Host>, watchers: &[Sandbox], network: &Network, number: u8, times: &mut Times) {
     let address = format!("{}.{number}", network.prefix);
-    // No ping: with Docker 26, the address answers before the container exists. The kernel would repeat a lost SYN after a second.
+    // No ping: with Docker 26, the address answers before the container exists. The kernel would repeat a lost SYN
+    // after a second.
     let ask = format!("until timeout 0.05 busybox nc {address} 80 </dev/null >/dev/null 2>&1; do :; done");
     let group = docker.control_group();
     let name = format!("one{number}");

@@ -14,8 +14,8 @@ const PROGRAM: &str = "/run/cnm-overlay";
 /// The output of the driver, and of Docker.
 const LOGS: [&str; 2] = ["/run/driver.log", "/run/docker.log"];
 
-/// Docker on its own machine, with the image `busybox`. systemd does not run there: another program accepts the connections of the driver, and
-/// starts a process for each of them, too.
+/// Docker on its own machine, with the image `busybox`. systemd does not run there: another program accepts the
+/// connections of the driver, and starts a process for each of them, too.
 #[derive(Debug)]
 pub struct Docker<H: Deref<Target = Host> = Box<Host>> {
     machine: Machine<H>,
@@ -81,8 +81,8 @@ impl<H: Deref<Target = Host>> Docker<H> {
         self.shell(&format!("kill $(cat /run/driver.pid); rm {SOCKET}"));
     }
 
-    /// Lets Docker's calls succeed without reaching the driver, as long as `work` runs. To a driver, that is the same as being away for
-    /// longer than Docker repeats them, which is 15 seconds for each.
+    /// Lets Docker's calls succeed without reaching the driver, as long as `work` runs. To a driver, that is the same
+    /// as being away for longer than Docker repeats them, which is 15 seconds for each.
     ///
     /// # Panics
     /// If the program cannot be replaced.

@@ -1,5 +1,5 @@
-//! Container runtimes for the tests: containerd with a CRI client, `ctr`, podman and Docker. `cnm_tests::Chain` makes the calls of
-//! runtimes that Debian does not have (nerdctl, CRI-O).
+//! Container runtimes for the tests: containerd with a CRI client, `ctr`, podman and Docker. `cnm_tests::Chain` makes
+//! the calls of runtimes that Debian does not have (nerdctl, CRI-O).
 //!
 //! Each runtime has its own PID namespace, folder and sockets. It ends with the test and does not affect the machine's
 //! runtimes.

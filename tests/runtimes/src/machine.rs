@@ -123,7 +123,8 @@ impl<H: Deref<Target = Host>> Machine<H> {
         self.start_with_env(environment, program, arguments).finish()
     }
 
-    /// Runs `cnm` in the PID namespace, where it can send signals to the DNS server that podman's containers use. It may fail.
+    /// Runs `cnm` in the PID namespace, where it can send signals to the DNS server that podman's containers use. It
+    /// may fail.
     #[track_caller]
     pub fn try_cnm(&self, environment: &[(&str, &str)], line: &str) -> Finished {
         let program = self.host.plugins().program("cnm").display().to_string();
@@ -192,8 +193,8 @@ impl<H: Deref<Target = Host>> Drop for Machine<H> {
         if let Some(unshare) = self.unshare.get_mut().ok().and_then(Option::take) {
             let _ = unshare.finish();
         }
-        // The processes `nsenter` are outside the PID namespace. They end a moment after those that they have started. A process
-        // without a command line is ending.
+        // The processes `nsenter` are outside the PID namespace. They end a moment after those that they have started.
+        // A process without a command line is ending.
         let enters = format!("nsenter --target={} ", self.init);
         if !std::thread::panicking() {
             eventually("nsenter ends", || {

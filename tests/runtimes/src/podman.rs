@@ -40,8 +40,8 @@ impl Podman {
 }
 
 impl<H: Deref<Target = Host>> Podman<H> {
-    /// Prepares podman 5 or 6 and its image on a host whose root folder is [`Root::with_podman`](cnm_tests::Root::with_podman).
-    /// Our drivers are installed.
+    /// Prepares podman 5 or 6 and its image on a host whose root folder is
+    /// [`Root::with_podman`](cnm_tests::Root::with_podman). Our drivers are installed.
     ///
     /// # Panics
     /// If a program is missing or the image cannot be imported.

@@ -7,7 +7,8 @@ use crate::Machine;
 /// The process id of systemd in the PID namespace of the machine.
 const PID_FILE: &str = "/run/test-systemd.pid";
 
-/// Moves the shell to a new control group and starts [`BOOT`] there, in new namespaces. The arguments are the name of the group and `BOOT`.
+/// Moves the shell to a new control group and starts [`BOOT`] there, in new namespaces. The arguments are the name of
+/// the group and `BOOT`.
 const ENTER: &str = r#"
 mount -t cgroup2 cgroup2 /mnt
 mkdir "/mnt$1"
@@ -16,11 +17,11 @@ umount /mnt
 exec unshare --cgroup --ipc --uts --mount --pid --fork --kill-child --propagation private sh -ec "$2"
 "#;
 
-/// Starts systemd. It cannot change devices, sysctls (except those of the network namespace), control groups and temporary files of the
-/// machine.
+/// Starts systemd. It cannot change devices, sysctls (except those of the network namespace), control groups and
+/// temporary files of the machine.
 ///
-/// systemd deletes everything in `/tmp` when it starts, and hosts of tests share the folder for temporary files with the machine. So both are
-/// hidden first. `sh -e` ends if that fails.
+/// systemd deletes everything in `/tmp` when it starts, and hosts of tests share the folder for temporary files with
+/// the machine. So both are hidden first. `sh -e` ends if that fails.
 const BOOT: &str = r#"
 read -r pid rest </proc/self/stat
 echo $pid >/run/test-systemd.pid

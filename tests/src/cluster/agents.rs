@@ -15,7 +15,8 @@ const SEEDS: [usize; 2] = [1, 2];
 /// The key of all agents: 32 bytes in base64.
 pub const AGENT_KEY: &str = "dGVzdCB0ZXN0IHRlc3QgdGVzdCB0ZXN0IHRlc3QgdGU=";
 
-/// `overlay-agent` on all hosts of a cluster. Drop this value before the cluster. If the test is killed, the agents end, too.
+/// `overlay-agent` on all hosts of a cluster. Drop this value before the cluster. If the test is killed, the agents
+/// end, too.
 #[derive(Debug)]
 pub struct Agents {
     hosts: BTreeMap<usize, Daemon>,
@@ -47,8 +48,8 @@ impl Agents {
         agents
     }
 
-    /// Writes the configuration of a host's agent. `keys` are separated by spaces. The agent reads it at the next start or
-    /// [`reload`](Self::reload).
+    /// Writes the configuration of a host's agent. `keys` are separated by spaces. The agent reads it at the next start
+    /// or [`reload`](Self::reload).
     #[track_caller]
     pub fn configure_with_key(&self, cluster: &Cluster, host: usize, keys: &str) {
         let host = cluster.host(host);

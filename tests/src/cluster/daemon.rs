@@ -13,15 +13,15 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Runs a shell script that starts the programs and then waits until its standard input is closed. The script is the first
-    /// process of a PID namespace, so the kernel kills the programs when it ends.
+    /// Runs a shell script that starts the programs and then waits until its standard input is closed. The script is
+    /// the first process of a PID namespace, so the kernel kills the programs when it ends.
     #[track_caller]
     pub(super) fn start(host: &Node, script: &str) -> Self {
         Self::run(host, "unshare", &["--pid", "--mount-proc", "--fork", "--kill-child", "sh", "-c", script])
     }
 
-    /// Runs one program in the PID namespace of the other programs on the host, so that it can send them signals. `command` is
-    /// a shell command.
+    /// Runs one program in the PID namespace of the other programs on the host, so that it can send them signals.
+    /// `command` is a shell command.
     #[track_caller]
     pub(super) fn start_program(host: &Node, command: &str) -> Self {
         let script = format!("{command} & read -r _; kill -KILL $!; wait 2>/dev/null");

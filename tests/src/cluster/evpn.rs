@@ -27,8 +27,8 @@ read -r _
 
 /// FRR on all hosts of a cluster. The first two hosts are also route reflectors.
 ///
-/// The cluster needs [`Plan::loopback`](super::Plan::loopback): its tunnel addresses are those in the example files. Drop this
-/// value before the cluster. If the test is killed, the daemons end, too.
+/// The cluster needs [`Plan::loopback`](super::Plan::loopback): its tunnel addresses are those in the example files.
+/// Drop this value before the cluster. If the test is killed, the daemons end, too.
 #[derive(Debug)]
 pub struct Evpn {
     hosts: BTreeMap<usize, Daemon>,

@@ -12,8 +12,8 @@ use crate::eventually;
 const BROADCASTS: &str = "00:00:00:00:00:00";
 
 impl Cluster {
-    /// Checks that each of these hosts knows the endpoints on all others of them (within 30 seconds), and nothing else. Hosts
-    /// without a container in the network do not take part in it.
+    /// Checks that each of these hosts knows the endpoints on all others of them (within 30 seconds), and nothing else.
+    /// Hosts without a container in the network do not take part in it.
     ///
     /// # Panics
     /// With the differences on the first host that does not.
@@ -85,7 +85,8 @@ impl Node {
         OwnEndpoints { host, macs, neighbours }
     }
 
-    /// All entries about other hosts in the forwarding tables of the bridge and the VXLAN device, and in the neighbour table.
+    /// All entries about other hosts in the forwarding tables of the bridge and the VXLAN device, and in the neighbour
+    /// table.
     #[track_caller]
     fn remote_entries(&self, network: &Overlay, own_macs: &BTreeSet<String>) -> BTreeSet<String> {
         let mut known = BTreeSet::new();

@@ -159,8 +159,8 @@ pub fn for_each(containers: Vec<Container>, act: impl Fn(Container) -> Result<()
     in_threads(THREADS, containers, act).into_iter().filter_map(Result::err).collect()
 }
 
-/// Creates a machine outside of the host ([`Host::outside`]) that answers, too. It has routes to all containers, so only the
-/// firewall keeps it away from them.
+/// Creates a machine outside of the host ([`Host::outside`]) that answers, too. It has routes to all containers, so
+/// only the firewall keeps it away from them.
 #[must_use]
 pub fn outside_with_routes(host: &Host) -> (Sandbox, NamedServer) {
     let outside = host.outside();

@@ -12,7 +12,8 @@ const THREADS: usize = 64;
 
 /// Who answers in each network, by network and question.
 ///
-/// The names and addresses of the two containers in a pair are replaced by X and Y, so that different pairs can be compared.
+/// The names and addresses of the two containers in a pair are replaced by X and Y, so that different pairs can be
+/// compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answers(BTreeMap<(String, String), String>);
 
@@ -121,8 +122,8 @@ fn about_port<'a>(places: &[(&str, &'a Namespace)], x: &'a Container, y: &'a Con
     questions
 }
 
-/// Replaces the names and addresses of the containers by X and Y, and the addresses of the host by its name: which of them the
-/// kernel takes depends on duplicate address detection.
+/// Replaces the names and addresses of the containers by X and Y, and the addresses of the host by its name: which of
+/// them the kernel takes depends on duplicate address detection.
 fn hide_names(answer: &str, pair: [&Container; 2], of_host: &[String]) -> String {
     let role = |word: &str| {
         let is = |container: &Container| {

@@ -1,4 +1,5 @@
-//! A server for TCP and UDP that answers each message with its name and the address that it sees. Connections stay open.
+//! A server for TCP and UDP that answers each message with its name and the address that it sees. Connections stay
+//! open.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

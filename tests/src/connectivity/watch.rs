@@ -14,8 +14,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long an answer may take: the kernel repeats lost packets after 0.2, 0.6, 1.4 and 3 seconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs `act` while the published ports of some containers are used from another machine. Returns what failed: one line for each
-/// connection.
+/// Runs `act` while the published ports of some containers are used from another machine. Returns what failed: one line
+/// for each connection.
 pub fn watch_ports<'a, T>(
     from: &Namespace,
     containers: impl Iterator<Item = &'a Container>,

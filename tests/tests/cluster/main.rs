@@ -15,7 +15,8 @@ fn net_link(namespace: &Namespace) -> String {
     namespace.run("readlink /proc/self/ns/net").trim().to_owned()
 }
 
-/// Opens the network namespace of a process. As long as it is open, no other test gets a namespace for which [`net_link`] is the same.
+/// Opens the network namespace of a process. As long as it is open, no other test gets a namespace for which
+/// [`net_link`] is the same.
 fn open_net(pid: &str) -> File {
     let path = format!("/proc/{pid}/ns/net");
     File::open(&path).unwrap_or_else(|error| panic!("open {path}: {error}"))

@@ -276,7 +276,8 @@ fn invalid_sandboxes_are_refused() {
     }
 }
 
-/// `cnm` and the plugin lock the sandbox and the host. They must not wait for each other if both are the same namespace.
+/// `cnm` and the plugin lock the sandbox and the host. They must not wait for each other if both are the same
+/// namespace.
 #[test]
 fn the_network_namespace_of_the_host_is_refused_without_waiting() {
     let host = TestHost::new();
@@ -297,7 +298,8 @@ fn connect_is_undone_after_ctrl_c() {
     let host = TestHost::new();
     let _web = host.sandbox("web");
     host.add_fake_network("1.0.0");
-    // Ctrl-C sends a signal to both processes, and ends the plugin. The plugin uses SIGTERM for itself, because a shell delays SIGINT.
+    // Ctrl-C sends a signal to both processes, and ends the plugin. The plugin uses SIGTERM for itself, because a shell
+    // delays SIGINT.
     let script =
         "#!/bin/sh\n[ $CNI_COMMAND = ADD ] || exit 0\nkill -INT $PPID\nkill -TERM $PPID\nkill -TERM $$\nsleep 9\n";
     host.write_file("/run/plugins/second", script);

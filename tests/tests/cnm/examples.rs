@@ -28,7 +28,8 @@ fn parse(file: &Path) -> Value {
 #[test]
 fn every_example_can_be_connected_and_disconnected() {
     let mut files = examples();
-    // The module `vm` has the tests of the first two, `overlay_example` those of the next two. containerd tests the last one.
+    // The module `vm` has the tests of the first two, `overlay_example` those of the next two. containerd tests the
+    // last one.
     let others = [
         "dummy.conflist",
         "ipvlan.conflist",

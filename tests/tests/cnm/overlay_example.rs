@@ -20,7 +20,8 @@ fn containers_reach_each_other_with_a_list_of_hosts() {
     connect_on_three_hosts("overlay-peers", "10.95");
 }
 
-/// Connects a container on each host to a network whose file is the same on all hosts. `prefix` is the beginning of its subnet.
+/// Connects a container on each host to a network whose file is the same on all hosts. `prefix` is the beginning of its
+/// subnet.
 #[track_caller]
 fn connect_on_three_hosts(network: &str, prefix: &str) {
     let text = fs::read_to_string(folder().join(format!("{network}.conflist"))).unwrap();

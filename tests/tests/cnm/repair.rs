@@ -32,7 +32,8 @@ fn assert_works(what: &str, host: &TestHost, outside: &Sandbox, containers: &[Sa
         assert!(checked.status.success(), "{what}: {}", checked.error_text());
     }
     for port in [8080, 8081] {
-        // The bridge forwards to a repaired interface a moment after REPAIR, and the kernel repeats lost packets only after a second.
+        // The bridge forwards to a repaired interface a moment after REPAIR, and the kernel repeats lost packets only
+        // after a second.
         eventually(&format!("{what}: port {port}"), || outside.query_tcp((PUBLISHED, port)).ok_or("no answer".into()));
     }
     containers[0].assert_reaches("198.51.100.2");

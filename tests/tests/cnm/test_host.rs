@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 /// A fake plugin. It writes its stdin to the file `/run/calls/<number>-<type>-<command>`, and its variables to `….env`.
 ///
-/// If `<type>.fail-<command>` exists, it prints this file as its error. ADD prints `<type>.result`. Arguments are an error.
+/// If `<type>.fail-<command>` exists, it prints this file as its error. ADD prints `<type>.result`. Arguments are an
+/// error.
 const FAKE_PLUGIN: &str = r#"#!/bin/sh
 [ $# = 0 ] || exit 1
 name=${0##*/}

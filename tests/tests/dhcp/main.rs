@@ -1,4 +1,5 @@
-//! Tests of the IPAM plugin `dhcp`: containers on the LAN of the host get their addresses from a DHCP server on the router.
+//! Tests of the IPAM plugin `dhcp`: containers on the LAN of the host get their addresses from a DHCP server on the
+//! router.
 
 mod own;
 
@@ -38,7 +39,8 @@ impl Site {
         Self { _server: server, lan, host }
     }
 
-    /// The leases of the server: a line for each, with its end, the MAC address, the address, the name and the client identifier.
+    /// The leases of the server: a line for each, with its end, the MAC address, the address, the name and the client
+    /// identifier.
     fn leases(&self) -> Vec<String> {
         self.lan.router.read_file("/run/dnsmasq.leases").unwrap_or_default().lines().map(str::to_owned).collect()
     }

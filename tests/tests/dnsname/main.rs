@@ -1,3 +1,4 @@
-//! Tests of the plugin `dnsname` and of `cnm-resolver`. As in a runtime, the plugin is called after the one that connects the container.
+//! Tests of the plugin `dnsname` and of `cnm-resolver`. As in a runtime, the plugin is called after the one that
+//! connects the container.
 
 mod own;

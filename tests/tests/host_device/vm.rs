@@ -68,7 +68,8 @@ fn a_card_is_given_to_a_container_and_taken_back() {
         [one, other].into_iter().for_each(cnm_tests::Sandbox::delete);
     }
 
-    // The container is gone first: the kernel moves the card to the first network namespace. Here that is not the host's.
+    // The container is gone first: the kernel moves the card to the first network namespace. Here that is not the
+    // host's.
     for clean_up in ["DEL", "GC", "ADD"] {
         let (one, _) = host.attach(&network(), "one");
         let call = host.call("DEL", &network(), &one).netns("");

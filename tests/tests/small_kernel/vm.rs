@@ -8,8 +8,8 @@ use serde_json::json;
 /// Settings of modprobe(8), which the kernel starts to load a module.
 const SETTINGS: &str = "/etc/modprobe.d/cnm-test.conf";
 
-/// Removes a module from the kernel, and keeps the kernel from loading it again. Other modules that an earlier call has removed can
-/// be loaded again.
+/// Removes a module from the kernel, and keeps the kernel from loading it again. Other modules that an earlier call has
+/// removed can be loaded again.
 fn remove_module(host: &Host, module: &str) {
     fs::write(SETTINGS, format!("install {module} /bin/false\n")).expect("a folder for settings");
     // The rules of earlier tests disappear a moment after them.

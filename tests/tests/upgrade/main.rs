@@ -1,4 +1,4 @@
-//! Containers that other plugins have connected: a released version of ours, and the reference plugins. Our plugins take them over
-//! while their connections go on.
+//! Containers that other plugins have connected: a released version of ours, and the reference plugins. Our plugins
+//! take them over while their connections go on.
 
 mod own;

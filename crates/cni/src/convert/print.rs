@@ -1,7 +1,7 @@
 //! Prints results in the format of any CNI version.
 //!
-//! The order of the keys is that of the reference plugins: the order of Go's struct fields up to 0.4.0, alphabetical from
-//! 1.0.0 on.
+//! The order of the keys is that of the reference plugins: the order of Go's struct fields up to 0.4.0, alphabetical
+//! from 1.0.0 on.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,8 @@ use crate::json::Json;
 use crate::{AddResult, Dns, Error, Interface, Ip, Route, Version};
 
 impl AddResult {
-    /// Prints this result in the format of `version`, indented by 4 spaces and without a newline at the end, as the reference
-    /// plugins do.
+    /// Prints this result in the format of `version`, indented by 4 spaces and without a newline at the end, as the
+    /// reference plugins do.
     ///
     /// # Errors
     /// Code 999 if the version is older than 0.3.0 and the result has no address, as with the reference plugins.
@@ -20,7 +20,8 @@ impl AddResult {
         self.to_json(version).map(|json| json.pretty())
     }
 
-    /// Converts this result to JSON in the format of `version`, for example to pass it to the next plugin as `prevResult`.
+    /// Converts this result to JSON in the format of `version`, for example to pass it to the next plugin as
+    /// `prevResult`.
     ///
     /// # Errors
     /// Code 999 if the version is older than 0.3.0 and the result has no address, as with the reference plugins.
@@ -43,8 +44,8 @@ impl AddResult {
         Ok(object.finish())
     }
 
-    /// Adds the members of CNI 0.1.0 and 0.2.0: `ip4` and `ip6`, each with the first address and all routes of the family.
-    /// If a family has no address, its routes cannot be printed.
+    /// Adds the members of CNI 0.1.0 and 0.2.0: `ip4` and `ip6`, each with the first address and all routes of the
+    /// family. If a family has no address, its routes cannot be printed.
     fn add_ip4_and_ip6(&self, object: &mut Members) -> Result<(), Error> {
         for (key, is_ipv4) in [("ip4", true), ("ip6", false)] {
             let Some(ip) = self.ips.iter().find(|ip| ip.address.addr().is_ipv4() == is_ipv4) else { continue };
@@ -108,8 +109,8 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
     object.finish()
 }
 
-/// The specification names `priority`, `table` and the others since 1.1.0. They are printed since 0.3.0, as by the reference plugins:
-/// CHECK and REPAIR get the result back, and would otherwise look for the route in another table.
+/// The specification names `priority`, `table` and the others since 1.1.0. They are printed since 0.3.0, as by the
+/// reference plugins: CHECK and REPAIR get the result back, and would otherwise look for the route in another table.
 fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;

@@ -1,7 +1,7 @@
 //! Tests of the result formats.
 //!
-//! The expected texts up to CNI 0.4.0 were printed by Debian's host-local and bridge 1.1.1. From 1.0.0 on the keys have the
-//! order of newer releases.
+//! The expected texts up to CNI 0.4.0 were printed by Debian's host-local and bridge 1.1.1. From 1.0.0 on the keys have
+//! the order of newer releases.
 
 use proptest::prelude::*;
 

@@ -47,7 +47,8 @@ impl<'a> Node<'a> {
         matches!(self.value, Json::Null)
     }
 
-    /// The value of `key`, or `None` if it is missing or `null`. If the key is given twice, the last value that is not `null`.
+    /// The value of `key`, or `None` if it is missing or `null`. If the key is given twice, the last value that is not
+    /// `null`.
     ///
     /// # Errors
     /// Code 6 if this node is not an object.
@@ -67,8 +68,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// All members of this object, for values that Go decodes into a map: letter case matters, and `null` values are included.
-    /// If a key is given twice, the last one.
+    /// All members of this object, for values that Go decodes into a map: letter case matters, and `null` values are
+    /// included. If a key is given twice, the last one.
     ///
     /// # Errors
     /// Code 6 if this node is not an object.

@@ -1,6 +1,7 @@
 //! Reads JSON values as strings, numbers, booleans and addresses.
 //!
-//! A value of the wrong type is an error with code 6. A value of the right type that is invalid is an error with code 7.
+//! A value of the wrong type is an error with code 6. A value of the right type that is invalid is an error with code
+//! 7.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -73,8 +74,8 @@ impl<'a> Node<'a> {
     /// The integer at `key`, which must be in `range`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not an integer, code 7 if it is out of range: `mtu: expected a whole number from 68 to 65535, got
-    /// 10`.
+    /// Code 6 if the value is not an integer, code 7 if it is out of range: `mtu: expected a whole number from 68 to
+    /// 65535, got 10`.
     pub fn number<T>(&self, key: &str, range: RangeInclusive<T>) -> Result<Option<T>, Error>
     where
         T: TryFrom<i64> + PartialOrd + Display,

@@ -1,7 +1,7 @@
 //! The link that connects a sandbox with its network.
 //!
-//! It is on the host and has its other end in the sandbox ([`on_host`]), or it is in the sandbox only ([`in_sandbox`]), or it is a link of
-//! the host that is moved into the sandbox ([`moved`]).
+//! It is on the host and has its other end in the sandbox ([`on_host`]), or it is in the sandbox only ([`in_sandbox`]),
+//! or it is a link of the host that is moved into the sandbox ([`moved`]).
 
 pub(crate) mod in_sandbox;
 pub(crate) mod moved;

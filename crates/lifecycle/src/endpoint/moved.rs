@@ -1,7 +1,8 @@
-//! Endpoints whose link is one of the host, for example a network card: ADD moves it into the sandbox, and DEL gives it back.
+//! Endpoints whose link is one of the host, for example a network card: ADD moves it into the sandbox, and DEL gives it
+//! back.
 //!
-//! The alias of the link has its owner and what it was like on the host. It is set first and removed last, so DEL and GC find the link
-//! after a kill, and after the kernel has moved it back because the sandbox was deleted.
+//! The alias of the link has its owner and what it was like on the host. It is set first and removed last, so DEL and
+//! GC find the link after a kill, and after the kernel has moved it back because the sandbox was deleted.
 
 use std::collections::HashSet;
 
@@ -130,7 +131,8 @@ fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Res
     Ok(apply_in_order(kernel, changes)?)
 }
 
-/// Makes changes on the host, and stops at the first error: the alias of a link must be there as long as any other mark.
+/// Makes changes on the host, and stops at the first error: the alias of a link must be there as long as any other
+/// mark.
 fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Change>) -> Result<(), KernelError> {
     changes.into_iter().try_for_each(|change| kernel.apply(Netns::Host, &[change]).into_iter().collect())
 }

@@ -166,8 +166,8 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
 }
 
-/// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is that which ADD has
-/// set.
+/// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is that which ADD
+/// has set.
 ///
 /// # Errors
 /// If the link does not exist any more: it cannot be created without a new ADD.

@@ -47,8 +47,8 @@ fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
 
 /// Deletes the neighbour entries of an endpoint.
 ///
-/// Its addresses are in the alias of its `link` on the host, or in the result of ADD. If both are gone, the entries that
-/// belong to no port are deleted.
+/// Its addresses are in the alias of its `link` on the host, or in the result of ADD. If both are gone, the entries
+/// that belong to no port are deleted.
 pub(crate) fn delete(
     kernel: &mut dyn Kernel,
     bridge: &str,
@@ -61,8 +61,8 @@ pub(crate) fn delete(
     delete_neighbours(kernel, bridge, addresses)
 }
 
-/// Deletes the neighbour entries whose addresses no port of the bridge has. They are left if a container's namespace was
-/// deleted before DEL.
+/// Deletes the neighbour entries whose addresses no port of the bridge has. They are left if a container's namespace
+/// was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
     let Some(found) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
     // Listed before the ports: a concurrent ADD sets the alias before it adds the neighbours.

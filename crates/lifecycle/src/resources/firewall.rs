@@ -11,8 +11,8 @@ pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> 
     resources.into_iter().filter_map(Resource::intent).cloned().collect()
 }
 
-/// Replaces the names of interfaces by those that the kernel compares with rules: the first name of an interface, not an alternative
-/// one, and for masquerading the name of its VRF.
+/// Replaces the names of interfaces by those that the kernel compares with rules: the first name of an interface, not
+/// an alternative one, and for masquerading the name of its VRF.
 pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]) -> Result<(), Error> {
     for intent in intents {
         let is_masquerade = matches!(intent, Intent::Masquerade { .. });

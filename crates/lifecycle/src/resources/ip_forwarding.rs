@@ -31,11 +31,11 @@ pub(super) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// Lets the host accept IPv6 router advertisements where it did before. When forwarding is enabled, the kernel deletes the
-/// routes that it has learnt from them and ignores further ones, except on links with `accept_ra` 2.
+/// Lets the host accept IPv6 router advertisements where it did before. When forwarding is enabled, the kernel deletes
+/// the routes that it has learnt from them and ignores further ones, except on links with `accept_ra` 2.
 ///
-/// Links without a default route may lead to containers, which must not configure the host. At boot, the host may have no
-/// default route yet: then all links count that are neither bridges nor their ports.
+/// Links without a default route may lead to containers, which must not configure the host. At boot, the host may have
+/// no default route yet: then all links count that are neither bridges nor their ports.
 fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error> {
     let routes = session.kernel.default_routes(Netns::Host)?;
     let mut uplinks = Vec::new();

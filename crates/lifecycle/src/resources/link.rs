@@ -87,7 +87,8 @@ fn check_usable(
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
 }
 
-/// Changes the MAC address of a bridge. If it is up, the kernel announces the new one to the endpoints, which remember the old one.
+/// Changes the MAC address of a bridge. If it is up, the kernel announces the new one to the endpoints, which remember
+/// the old one.
 fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac) -> Result<(), Error> {
     let mut announcements = Vec::new();
     for key in ["ipv4/conf/NAME/arp_notify", "ipv6/conf/NAME/ndisc_notify"] {

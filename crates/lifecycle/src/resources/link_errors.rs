@@ -104,8 +104,8 @@ pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, erro
     }
 }
 
-/// Why the kernel would refuse a link of `kind` on a parent that exists. `None` if nothing else uses the parent in a way that
-/// excludes it.
+/// Why the kernel would refuse a link of `kind` on a parent that exists. `None` if nothing else uses the parent in a
+/// way that excludes it.
 pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Error> {
     let link = session.link(parent.netns, &parent.name).ok()??;
     if link.master != 0 {
@@ -147,8 +147,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
     ))
 }
 
-/// A macvlan or ipvlan that has the same parent as a new link of `kind`, in whatever namespace. A parent has only links of one of
-/// these kinds.
+/// A macvlan or ipvlan that has the same parent as a new link of `kind`, in whatever namespace. A parent has only links
+/// of one of these kinds.
 fn user_of_parent(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_user = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);

@@ -34,7 +34,8 @@ pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 
 pub(super) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let have = flags_of(session, link)?.unwrap_or_default();
-    // A later plugin of the chain may have isolated the port, and ADD of an overlay switches the hairpin mode on by default.
+    // A later plugin of the chain may have isolated the port, and ADD of an overlay switches the hairpin mode on by
+    // default.
     let have = PortFlags { isolated: have.isolated && flags.isolated, hairpin: have.hairpin && flags.hairpin, ..have };
     if have == flags {
         return Ok(());

@@ -95,8 +95,9 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
 
-/// Looks for a route with this destination, gateway, metric and table. A later plugin (`vrf`, `sbr`) may have moved the route
-/// into another table, so without a configured one any will do. A default route may be behind those of other networks.
+/// Looks for a route with this destination, gateway, metric and table. A later plugin (`vrf`, `sbr`) may have moved the
+/// route into another table, so without a configured one any will do. A default route may be behind those of other
+/// networks.
 pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
     let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());

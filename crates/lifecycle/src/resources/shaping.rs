@@ -46,8 +46,8 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     Ok(())
 }
 
-/// Corrects the name of the ifb device in the result of ADD. The plugin writes the usual name, but the second interface of
-/// a container on a network has a device with another name ([`Owner::second_ifb_name`]).
+/// Corrects the name of the ifb device in the result of ADD. The plugin writes the usual name, but the second interface
+/// of a container on a network has a device with another name ([`Owner::second_ifb_name`]).
 pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
     let usual = owner.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;

@@ -86,7 +86,8 @@ fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet
     Ok(used)
 }
 
-/// Whether a route is moved to the tables of the addresses. Neighbour discovery of IPv6 needs the link-local ones in `main`.
+/// Whether a route is moved to the tables of the addresses. Neighbour discovery of IPv6 needs the link-local ones in
+/// `main`.
 fn is_moved(route: &Route) -> bool {
     let is_link_local =
         matches!(route.dst.addr(), IpAddr::V6(dst) if dst.is_unicast_link_local() || dst.is_multicast());

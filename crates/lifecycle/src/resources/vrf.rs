@@ -59,8 +59,8 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes a VRF with another table than the wanted one, if the endpoint's link is its only port: an earlier ADD has created it. Returns
-/// whether it did.
+/// Deletes a VRF with another table than the wanted one, if the endpoint's link is its only port: an earlier ADD has
+/// created it. Returns whether it did.
 fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
@@ -118,8 +118,8 @@ fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
     Ok((1..).find(|table| !is_used(*table)).unwrap_or(1))
 }
 
-/// The addresses and routes that the kernel may delete when a link gets another master: it brings the link down and up. The routes to
-/// the subnets of its addresses are created again.
+/// The addresses and routes that the kernel may delete when a link gets another master: it brings the link down and up.
+/// The routes to the subnets of its addresses are created again.
 fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Address>, Vec<Route>), Error> {
     let is_link_local = |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());
     let mut addresses = kernel.addresses(Netns::Sandbox, link.index)?;

@@ -338,8 +338,8 @@ fn the_last_del_deletes_a_vlan_interface_that_nothing_else_uses() {
     }
 }
 
-/// The neighbour entry of an endpoint is deleted if its link still exists, if only the result of ADD is known, and if nothing
-/// is known. That of the other endpoint stays.
+/// The neighbour entry of an endpoint is deleted if its link still exists, if only the result of ADD is known, and if
+/// nothing is known. That of the other endpoint stays.
 #[test]
 fn del_and_gc_delete_the_neighbour_entries_of_the_endpoint() {
     for (link_exists, has_result, by_gc) in

@@ -9,8 +9,8 @@ use model::{
 use crate::described::{Described, bridge, eth0};
 use crate::{add_address, add_card, add_default_route, change, change_in, name};
 
-/// Attaches eth0 to a bridge network with these resources. The bridge has one more port, `extra`. CHECK must succeed after
-/// ADD, and report `difference` after the changes of another program.
+/// Attaches eth0 to a bridge network with these resources. The bridge has one more port, `extra`. CHECK must succeed
+/// after ADD, and report `difference` after the changes of another program.
 fn assert_reported(
     shared: Vec<SharedResource>,
     own: Vec<Resource>,
@@ -128,8 +128,8 @@ fn check_reports_changed_sysctls() {
     assert_eq!(error.msg, format!("sysctl {key} on the host is 2, not 1"));
 }
 
-/// The values of `accept_ra` on four links after an ADD that has enabled IPv6 forwarding: two network cards, a bridge of
-/// another program and its port. All had 1 before, except the second card.
+/// The values of `accept_ra` on four links after an ADD that has enabled IPv6 forwarding: two network cards, a bridge
+/// of another program and its port. All had 1 before, except the second card.
 fn accept_ra_after_add(prepare: impl FnOnce(&mut FakeKernel, [u32; 2])) -> [String; 4] {
     let mut driver = Described::bridge();
     driver.network.resources.push(SharedResource::IpForwarding { family: Family::V6 });
@@ -145,8 +145,8 @@ fn accept_ra_after_add(prepare: impl FnOnce(&mut FakeKernel, [u32; 2])) -> [Stri
     ["up0", "up1", "br0", "port"].map(|link| memory.sysctl(Netns::Host, &key(link)).unwrap().unwrap())
 }
 
-/// With forwarding, the kernel ignores router advertisements, unless `accept_ra` is 2. It is 0 if another program handles
-/// them.
+/// With forwarding, the kernel ignores router advertisements, unless `accept_ra` is 2. It is 0 if another program
+/// handles them.
 #[test]
 fn the_host_still_accepts_router_advertisements_when_forwarding_is_enabled() {
     let advertise = |memory: &mut FakeKernel, card| {

@@ -12,8 +12,8 @@ const RTM_NEWLINKPROP: u16 = 108;
 const IFLA_PROP_LIST: u16 = 52 | 0x8000;
 const IFLA_ALT_IFNAME: u16 = 53;
 
-/// Gives a link in the network namespace of this thread another name. Programs find the link by both names. Firewall rules compare only the
-/// first one.
+/// Gives a link in the network namespace of this thread another name. Programs find the link by both names. Firewall
+/// rules compare only the first one.
 ///
 /// # Errors
 /// If there is no such link, or another one has the name.

@@ -41,8 +41,8 @@ impl Creation<'_> {
             self.create_in_sandbox(sockets, references)
         } else {
             if let (Netns::Sandbox, Some(sandbox)) = (requested_in, sandbox) {
-                // GC finds the links of the sandbox by this id later. Ignore the answer: the kernel refuses the request if the
-                // sandbox has an id.
+                // GC finds the links of the sandbox by this id later. Ignore the answer: the kernel refuses the request
+                // if the sandbox has an id.
                 let _ = sockets.send(Netns::Host, &self.what, |batch| netns_id::assign(batch, sandbox))?;
             }
             match &spec.kind {
@@ -67,8 +67,8 @@ impl Creation<'_> {
         Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no {name}")))?.index)
     }
 
-    /// Changes the error to `ENODEV` if the parent or bridge was deleted after its index was looked up. The kernel returns
-    /// `EINVAL` for an index that does not exist.
+    /// Changes the error to `ENODEV` if the parent or bridge was deleted after its index was looked up. The kernel
+    /// returns `EINVAL` for an index that does not exist.
     fn explain_deleted_parent(&self, sockets: &mut Sockets, attached_to: u32, error: KernelError) -> KernelError {
         let Some(name) = self.spec.attached_to() else { return error };
         sockets.host_links.retain(|(cached, _)| cached != name);
@@ -139,8 +139,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Requests a link in the sandbox under `name`, and an id for the sandbox, by which GC finds the link later. The inner
-    /// error is the kernel's answer to the request for the link.
+    /// Requests a link in the sandbox under `name`, and an id for the sandbox, by which GC finds the link later. The
+    /// inner error is the kernel's answer to the request for the link.
     fn request_in_sandbox(
         &self,
         sockets: &mut Sockets,
@@ -155,7 +155,8 @@ impl Creation<'_> {
         })
     }
 
-    /// Creates a link in the sandbox under the name `temporary` and renames it. Deletes it if the final name is taken there.
+    /// Creates a link in the sandbox under the name `temporary` and renames it. Deletes it if the final name is taken
+    /// there.
     fn create_then_rename(
         &self,
         sockets: &mut Sockets,

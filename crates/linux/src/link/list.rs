@@ -38,7 +38,8 @@ fn is_port_of(link: &Link, master: u32) -> bool {
 
 /// Whether the host has a link of a group, among the ports of the bridge `master`, or among all links if it is 0.
 ///
-/// Stops to read the list at the first such link. The remaining messages are dropped with the socket, so it is not shared.
+/// Stops to read the list at the first such link. The remaining messages are dropped with the socket, so it is not
+/// shared.
 pub(crate) fn group_exists(master: u32, group: u32) -> Result<bool, KernelError> {
     let what = || "list links on the host";
     let mut socket = open_rtnetlink()?;
@@ -62,8 +63,8 @@ pub(crate) fn group_exists(master: u32, group: u32) -> Result<bool, KernelError>
     }
 }
 
-/// Whether the host lists only links of `kind` if it is asked for this kind. The kernel ignores a filter for a kind that it
-/// does not know, and then lists all links.
+/// Whether the host lists only links of `kind` if it is asked for this kind. The kernel ignores a filter for a kind
+/// that it does not know, and then lists all links.
 pub(crate) fn exist_only_of_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);

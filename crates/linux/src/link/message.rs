@@ -56,8 +56,8 @@ pub(super) struct References {
 
 /// Creates a link under `name`. The kernel refuses it with `EEXIST` if the name is taken.
 ///
-/// The answer is the new link (`NLM_F_ECHO`), so it need not be looked up. The kernel sends no such answer if the link is
-/// created in another network namespace.
+/// The answer is the new link (`NLM_F_ECHO`), so it need not be looked up. The kernel sends no such answer if the link
+/// is created in another network namespace.
 pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references: References) {
     let link_flags = if spec.up { IFF_UP } else { 0 } | if spec.promisc { IFF_PROMISC } else { 0 };
     let link_flags = link_flags.cast_unsigned();
@@ -104,8 +104,8 @@ fn address_and_mtu(batch: &mut Batch, mac: Option<Mac>, mtu: Option<u32>) {
     }
 }
 
-/// Gives a veth one queue in each direction. By default the kernel (since 5.15) allocates one for each processor, but a veth uses
-/// only one until `ethtool -L` sets more, for XDP.
+/// Gives a veth one queue in each direction. By default the kernel (since 5.15) allocates one for each processor, but a
+/// veth uses only one until `ethtool -L` sets more, for XDP.
 fn one_queue(batch: &mut Batch) {
     batch.u32(IFLA_NUM_TX_QUEUES, 1);
     batch.u32(IFLA_NUM_RX_QUEUES, 1);

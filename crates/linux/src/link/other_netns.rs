@@ -1,5 +1,5 @@
-//! Links in network namespaces that are neither the host's nor this call's sandbox. The kernel lists and deletes them by the id
-//! that the namespace has on the host (`IFLA_TARGET_NETNSID`).
+//! Links in network namespaces that are neither the host's nor this call's sandbox. The kernel lists and deletes them
+//! by the id that the namespace has on the host (`IFLA_TARGET_NETNSID`).
 
 use std::os::fd::AsRawFd;
 
@@ -12,7 +12,8 @@ use super::message::{header, parse, request_all};
 use crate::netns_id;
 use crate::sockets::{Sockets, refused};
 
-/// Lists the links of `kind` (`None` for all) in other network namespaces, until `wanted` returns `true` for one of them.
+/// Lists the links of `kind` (`None` for all) in other network namespaces, until `wanted` returns `true` for one of
+/// them.
 pub(crate) fn find_in_other_netns(
     sockets: &mut Sockets,
     kind: Option<&str>,

@@ -39,7 +39,8 @@ impl OpenTap {
         for (to, from) in request.name[..IFNAMSIZ - 1].iter_mut().zip(name.bytes()) {
             *to = from;
         }
-        // SAFETY: the kernel reads and writes 40 bytes, the size of the structure, which outlives the call; the descriptor is open.
+        // SAFETY: the kernel reads and writes 40 bytes, the size of the structure, which outlives the call; the
+        // descriptor is open.
         let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
         match Errno::result(result) {
             Ok(_) => {}
@@ -67,8 +68,8 @@ fn set(file: &File, operation: libc::Ioctl, value: c_ulong) -> io::Result<()> {
     Errno::result(result).map(drop).map_err(io::Error::from)
 }
 
-/// Creates a tap with a SELinux context. It has that of the process that creates it, and a process gets another context when it
-/// executes a program. So `ip` creates it, as in the reference plugin.
+/// Creates a tap with a SELinux context. It has that of the process that creates it, and a process gets another context
+/// when it executes a program. So `ip` creates it, as in the reference plugin.
 fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     let [owner, group] = [tap.owner, tap.group].map(|id| id.map(|id| id.to_string()));
     let mut arguments = vec!["tuntap", "add", "mode", "tap", "name", name];

@@ -19,7 +19,8 @@ const IF_OPER_UP: u8 = 6;
 /// How long to wait until a bridge port forwards. The reference plugin waits up to 2.55 seconds.
 const UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Waits until the operational state of a link of the host is up, for at most two seconds. Returns the link in its last state.
+/// Waits until the operational state of a link of the host is up, for at most two seconds. Returns the link in its last
+/// state.
 pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, KernelError> {
     let what = || format!("wait for {name} to come up");
     let failed = |error: io::Error| KernelError::io(what(), &error);

@@ -1,4 +1,5 @@
-//! Encodes changes of queueing disciplines, classes and filters. Settings without a comment are those of the reference plugins.
+//! Encodes changes of queueing disciplines, classes and filters. Settings without a comment are those of the reference
+//! plugins.
 
 use ipnet::IpNet;
 use model::{HtbClass, PacketAddress, QdiscChange, SubnetFilter, TokenBucket, UNLIMITED_RATE};
@@ -16,8 +17,8 @@ const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
-/// Smallest and largest `quantum`: the bytes that a class may send at a time. It is a tenth of the rate. If it is not set, the
-/// kernel uses the same values, but writes a warning to its log.
+/// Smallest and largest `quantum`: the bytes that a class may send at a time. It is a tenth of the rate. If it is not
+/// set, the kernel uses the same values, but writes a warning to its log.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
 /// Adds the message for a change of the link with this index.
@@ -91,7 +92,8 @@ fn create_htb(batch: &mut Batch, link: u32, default: u16) {
 fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
     batch.message(RTM_NEWTCLASS, CREATE, &header(link, ROOT_HANDLE | u32::from(class.minor), ROOT_HANDLE, 0));
     batch.text(TCA_KIND, "htb");
-    // The reference plugin's ceiling is twice the rate. It has no effect, because the class has no parent to borrow from.
+    // The reference plugin's ceiling is twice the rate. It has no effect, because the class has no parent to borrow
+    // from.
     let ceiling = if class.rate == UNLIMITED_RATE { class.rate } else { class.rate.saturating_mul(2) };
     let quantum = u32::try_from(class.rate / 10).unwrap_or(u32::MAX).clamp(*QUANTUM.start(), *QUANTUM.end());
     batch.nest(TCA_OPTIONS, |options| {

@@ -62,17 +62,17 @@ pub(super) fn request_qdisc(batch: &mut Batch, link: u32, parent: u32) {
 
 /// Requests a queueing discipline of a `kind` that needs options, without options.
 ///
-/// The kernel refuses it with `EINVAL` if it has this kind, and with `ENOENT` if not. With these flags it checks the kind
-/// first, also if the loopback device has a queueing discipline. That one is not replaced, because the new one cannot be
-/// created.
+/// The kernel refuses it with `EINVAL` if it has this kind, and with `ENOENT` if not. With these flags it checks the
+/// kind first, also if the loopback device has a queueing discipline. That one is not replaced, because the new one
+/// cannot be created.
 pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
     let create = flags::ACK | flags::CREATE | flags::REPLACE | flags::EXCL;
     batch.message(RTM_NEWQDISC, create, &header(LOOPBACK, 0, TC_H_ROOT, 0));
     batch.text(TCA_KIND, kind);
 }
 
-/// Requests an action of a `kind` that needs options, without options. The kernel refuses it with `EINVAL` if it has this kind,
-/// and with `ENOENT` if not.
+/// Requests an action of a `kind` that needs options, without options. The kernel refuses it with `EINVAL` if it has
+/// this kind, and with `ENOENT` if not.
 pub(crate) fn request_action_without_options(batch: &mut Batch, kind: &str) {
     batch.message(RTM_NEWACTION, flags::ACK | flags::CREATE | flags::EXCL, &[0; ACTION_HEADER]);
     batch.nest(TCA_ACT_TAB, |list| list.nest(1, |action| action.text(TCA_ACT_KIND, kind)));

@@ -80,8 +80,8 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
 /// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
-    // The kernel also lists priorities, which have no handle, and hash tables of u32. The last 12 bits of a table's handle are
-    // 0.
+    // The kernel also lists priorities, which have no handle, and hash tables of u32. The last 12 bits of a table's
+    // handle are 0.
     if field(message.payload, 8).trailing_zeros() >= 12 {
         return None;
     }
@@ -114,7 +114,8 @@ fn redirect(actions: &[u8]) -> Option<u32> {
     (mirred && field(parameters, 20) == TCA_EGRESS_REDIR).then(|| field(parameters, 24))
 }
 
-/// The subnet that the keys of a u32 filter match, and whether it is compared with the source or the destination of packets.
+/// The subnet that the keys of a u32 filter match, and whether it is compared with the source or the destination of
+/// packets.
 fn subnet(protocol: u16, keys: &[(u32, u32, u32)]) -> Option<(IpNet, PacketAddress)> {
     let first = keys.first()?.2;
     let (matched, begin, words) = match (protocol, first) {

@@ -22,8 +22,8 @@ pub enum LinkKind {
         mode: MacvlanMode,
         /// `IFLA_MACVLAN_BC_QUEUE_LEN`: broadcasts that may wait for delivery; `None` is the kernel's default, 1000.
         broadcast_queue: Option<u32>,
-        /// `IFLA_MACVLAN_BC_CUTOFF`: a multicast address with more receivers is delivered later, from the queue. `None` is the
-        /// kernel's default, 1. With -1, no packet is queued.
+        /// `IFLA_MACVLAN_BC_CUTOFF`: a multicast address with more receivers is delivered later, from the queue. `None`
+        /// is the kernel's default, 1. With -1, no packet is queued.
         broadcast_cutoff: Option<i32>,
     },
     /// A link with IP addresses of its own and the MAC address of its parent.
@@ -82,8 +82,8 @@ impl LinkKind {
         }
     }
 
-    /// Compares the kind `have` of the link `name` with this one. Returns the first difference as the end of a sentence:
-    /// `has mode vepa, not bridge`.
+    /// Compares the kind `have` of the link `name` with this one. Returns the first difference as the end of a
+    /// sentence: `has mode vepa, not bridge`.
     #[must_use]
     pub fn difference(&self, name: &str, have: &Self) -> Option<String> {
         match (self, have) {

@@ -14,7 +14,8 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// Compares the tap `have` with this one. Returns the first difference as the end of a sentence: `has owner 1000, not 107`.
+    /// Compares the tap `have` with this one. Returns the first difference as the end of a sentence: `has owner 1000,
+    /// not 107`.
     pub(super) fn difference(&self, have: &Self) -> Option<String> {
         let id = |id: Option<u32>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         if self.multi_queue != have.multi_queue {

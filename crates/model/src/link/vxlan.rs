@@ -20,8 +20,8 @@ pub struct Vxlan {
 }
 
 impl Vxlan {
-    /// The bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local` is the address of
-    /// the tunnel.
+    /// The bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local` is the
+    /// address of the tunnel.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
         if local.is_ipv4() { 14 + 8 + 8 + 20 } else { 14 + 8 + 8 + 40 }

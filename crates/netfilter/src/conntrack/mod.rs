@@ -51,8 +51,8 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
 
 /// Deletes connections to `changed` ports of all hosts that do not lead to a container of the port.
 ///
-/// Those to containers that only `earlier` has are deleted with TCP, too: the containers may be on hosts that are down. The client's next
-/// packet goes to another container, which refuses it, so that the client connects again.
+/// Those to containers that only `earlier` has are deleted with TCP, too: the containers may be on hosts that are down.
+/// The client's next packet goes to another container, which refuses it, so that the client connects again.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,

@@ -172,7 +172,8 @@ impl HostFirewall {
         self.delete_forwarding(has_elements, &programs, &[], &select)
     }
 
-    /// `has_elements` says whether our table has elements of the selected endpoints, `programs` which iptables may have rules.
+    /// `has_elements` says whether our table has elements of the selected endpoints, `programs` which iptables may have
+    /// rules.
     fn delete_forwarding(
         &mut self,
         has_elements: bool,
@@ -201,7 +202,8 @@ impl HostFirewall {
     }
 }
 
-/// Deletes the accept rules of subnets that no network uses from iptables and firewalld. Returns the steps for nf_tables.
+/// Deletes the accept rules of subnets that no network uses from iptables and firewalld. Returns the steps for
+/// nf_tables.
 pub(super) fn delete_accepts(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = accept::delete(nft, accepts)?;
     steps.extend(zones::remove(nft, accepts)?);

@@ -20,7 +20,8 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// Publishes the ports of overlays. `earlier` are the ports of the last call: connections to containers that only they have end.
+    /// Publishes the ports of overlays. `earlier` are the ports of the last call: connections to containers that only
+    /// they have end.
     ///
     /// # Errors
     /// When the kernel refuses the change.

@@ -137,7 +137,8 @@ impl Firewall for HostFirewall {
 }
 
 impl HostFirewall {
-    /// The VXLAN network identifiers of the overlays that ADD has created for another control plane than `overlay-agent`.
+    /// The VXLAN network identifiers of the overlays that ADD has created for another control plane than
+    /// `overlay-agent`.
     ///
     /// # Errors
     /// When the rules cannot be read.
@@ -157,8 +158,8 @@ impl HostFirewall {
     }
 
     /// Accepts VXLAN packets of an overlay from these hosts only, if ADD has created it with
-    /// [`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic). Otherwise nothing is changed. The caller does not need the
-    /// host lock.
+    /// [`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic). Otherwise nothing is changed. The caller does not need
+    /// the host lock.
     ///
     /// # Errors
     /// When the kernel refuses the change.

@@ -14,8 +14,8 @@ use crate::wire::{Nft, octets};
 const FILTER: &str = "filter";
 
 impl HostFirewall {
-    /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the subnet. If it
-    /// does, the administrator has written rules for the network.
+    /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the
+    /// subnet. If it does, the administrator has written rules for the network.
     ///
     /// # Errors
     /// When the rules cannot be read.

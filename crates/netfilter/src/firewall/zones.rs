@@ -1,7 +1,7 @@
 //! The subnets of networks in the zones of firewalld, which drops what belongs to none of them.
 //!
-//! A call of firewalld takes longer than the rest of an ADD, so it is called once for each subnet, and again after firewalld was
-//! reloaded.
+//! A call of firewalld takes longer than the rest of an ADD, so it is called once for each subnet, and again after
+//! firewalld was reloaded.
 
 use ipnet::IpNet;
 use model::{ForwardingBackend, Intent, KernelError};
@@ -81,7 +81,8 @@ impl HostFirewall {
     }
 }
 
-/// Removes addresses from the zones of firewalld that the reference plugin may have added, but not those that another attachment has.
+/// Removes addresses from the zones of firewalld that the reference plugin may have added, but not those that another
+/// attachment has.
 pub(super) fn remove_single(nft: Option<&mut Nft>, mut addresses: Vec<IpNet>) -> Result<(), KernelError> {
     let known = nft.map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
     addresses.retain(|address| !known.iter().any(|element| is_of(element, *address)));

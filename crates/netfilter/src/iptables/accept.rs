@@ -46,8 +46,8 @@ pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
 
 /// One sentence for each object that the nf_tables variant lacks.
 ///
-/// A host without iptables and its table `filter` needs nothing: without iptables, nft(8) could not load what it lists of these
-/// rules.
+/// A host without iptables and its table `filter` needs nothing: without iptables, nft(8) could not load what it lists
+/// of these rules.
 pub(crate) fn compare(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -98,8 +98,8 @@ pub(crate) fn compare_legacy(accepts: &[ForwardAccept]) -> Result<Vec<String>, K
     Ok(differences)
 }
 
-/// The steps that create missing rules in the nf_tables variant. `answers` are those to the [`questions`]. Programs that
-/// drop packets may add their rules later, so the accept rules must exist in any case.
+/// The steps that create missing rules in the nf_tables variant. `answers` are those to the [`questions`]. Programs
+/// that drop packets may add their rules later, so the accept rules must exist in any case.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -124,8 +124,8 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> 
 
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
-/// Creates missing rules in the legacy variant if it may drop forwarded packets. If it is the host's `iptables`, the first endpoint of
-/// a subnet (`is_first`) creates them in any case.
+/// Creates missing rules in the legacy variant if it may drop forwarded packets. If it is the host's `iptables`, the
+/// first endpoint of a subnet (`is_first`) creates them in any case.
 pub(crate) fn create_in_legacy(accepts: &[ForwardAccept], admin: &str, is_first: bool) -> Result<(), KernelError> {
     by_family(accepts).try_for_each(|(family, some)| {
         let program = Program { variant: Variant::Legacy, family };

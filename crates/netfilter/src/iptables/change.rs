@@ -50,8 +50,8 @@ impl Change {
         }
     }
 
-    /// The script for `iptables-restore`. It changes one table after the other, and `raw` before `nat`, because our rules in `raw`
-    /// drop packets that must not be redirected.
+    /// The script for `iptables-restore`. It changes one table after the other, and `raw` before `nat`, because our
+    /// rules in `raw` drop packets that must not be redirected.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
         let lines = |table| changes.iter().filter(move |one| one.table() == table).map(Self::text).collect::<String>();

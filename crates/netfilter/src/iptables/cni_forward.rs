@@ -1,7 +1,7 @@
 //! The rules of the firewall plugin, as its reference plugin writes them.
 //!
-//! They do not say to which attachment they belong. So we add a chain that no packet passes, `CNM-FORWARD`. It has a rule for each
-//! address, with the owner as comment. DEL and GC find the other rules with it.
+//! They do not say to which attachment they belong. So we add a chain that no packet passes, `CNM-FORWARD`. It has a
+//! rule for each address, with the owner as comment. DEL and GC find the other rules with it.
 
 use std::collections::HashSet;
 
@@ -153,8 +153,8 @@ fn delete(
     Ok(changes)
 }
 
-/// The rules for the ingress policies of bridges that were needed by the `known` attachments or the `removed` owners, and by none
-/// of those that are `kept`.
+/// The rules for the ingress policies of bridges that were needed by the `known` attachments or the `removed` owners,
+/// and by none of those that are `kept`.
 fn unused_policies(
     tables: &mut Tables<'_>,
     known: &[Attachment<'_>],
@@ -227,8 +227,8 @@ pub(crate) const QUESTIONS: [Question<'static>; 4] = [
     Question::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
-/// The programs that may list rules of an attachment. Rules of the reference plugin have no owner, so they are searched only
-/// for the `known` addresses.
+/// The programs that may list rules of an attachment. Rules of the reference plugin have no owner, so they are searched
+/// only for the `known` addresses.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
     answers: &[Answer],
@@ -248,7 +248,8 @@ pub(crate) fn find(
     Ok(with_rules(in_nft, FILTER))
 }
 
-/// Deletes the rules of the owners that `to_remove` selects, and those of the reference plugin for the `known` attachments.
+/// Deletes the rules of the owners that `to_remove` selects, and those of the reference plugin for the `known`
+/// attachments.
 pub(crate) fn remove(
     nft: Option<&mut Nft>,
     programs: &[Program],

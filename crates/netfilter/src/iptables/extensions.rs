@@ -1,4 +1,5 @@
-//! Matches and targets as structures of the kernel (`linux/netfilter/xt_*.h`). `iptables-nft` puts them into rules of nf_tables.
+//! Matches and targets as structures of the kernel (`linux/netfilter/xt_*.h`). `iptables-nft` puts them into rules of
+//! nf_tables.
 
 use model::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -158,7 +159,8 @@ impl Target {
             Self::Dnat(destination) => {
                 let address = octets(destination.ip());
                 let port = destination.port().to_be_bytes();
-                // `NF_NAT_RANGE_MAP_IPS` and `NF_NAT_RANGE_PROTO_SPECIFIED`, the first and last address, the first and last port.
+                // `NF_NAT_RANGE_MAP_IPS` and `NF_NAT_RANGE_PROTO_SPECIFIED`, the first and last address, the first and
+                // last port.
                 let flags = 3u32.to_ne_bytes();
                 let values: [(usize, &[u8]); 5] =
                     [(0, &flags), (4, &address), (20, &address), (36, &port), (38, &port)];

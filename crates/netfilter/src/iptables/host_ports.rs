@@ -6,9 +6,10 @@
 //! -A CNI-DN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.1.2.3:80
 //! ```
 //!
-//! In addition to the reference plugin, we drop packets with loopback addresses from other hosts, and leave those to other addresses
-//! than 127.0.0.1 to programs of the host. And if a container has published a port on two networks, packets from each of them go to
-//! its address there, and those from outside to its address in the first network with a default route.
+//! In addition to the reference plugin, we drop packets with loopback addresses from other hosts, and leave those to
+//! other addresses than 127.0.0.1 to programs of the host. And if a container has published a port on two networks,
+//! packets from each of them go to its address there, and those from outside to its address in the first network with a
+//! default route.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -140,8 +141,8 @@ impl<'a> Planner<'a> {
         format!("{} {addresses} -j RETURN", comment(reason))
     }
 
-    /// The rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the reference plugin,
-    /// they contain the ports of both families.
+    /// The rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the reference
+    /// plugin, they contain the ports of both families.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
@@ -163,8 +164,8 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Plans to publish the ports. Rules that a container of the same name has left are replaced. Also returns where the
-    /// container's other networks redirect the same ports.
+    /// Plans to publish the ports. Rules that a container of the same name has left are replaced. Also returns where
+    /// the container's other networks redirect the same ports.
     fn install(&self, tables: &mut Tables<'_>) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
         if let SetMark::Chain(name) = &self.publication.mark
             && !tables.has_chain(NAT, name)?
@@ -206,8 +207,8 @@ impl<'a> Planner<'a> {
         Ok((changes, others.redirections))
     }
 
-    /// Finds what the container's other networks have for the same ports. Fails if another container has published one of them.
-    /// Conditions may keep two containers apart, so then it does not fail.
+    /// Finds what the container's other networks have for the same ports. Fails if another container has published one
+    /// of them. Conditions may keep two containers apart, so then it does not fail.
     fn other_networks(&self, tables: &mut Tables<'_>) -> Result<OtherNetworks, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
         for port in self.ports() {
@@ -302,12 +303,14 @@ fn redirection(rule: &Rule) -> Option<Redirection> {
     })
 }
 
-/// Whether a redirection is for the same address of the host as a port. A port without an address is published at all of them.
+/// Whether a redirection is for the same address of the host as a port. A port without an address is published at all
+/// of them.
 fn is_same_address(one: &Redirection, port: &PublishedPort) -> bool {
     one.host.is_none() || port.address().is_none() || one.host == port.address()
 }
 
-/// Plans the changes that delete the published ports of a container in one network. Adds to `deleted` what they redirected.
+/// Plans the changes that delete the published ports of a container in one network. Adds to `deleted` what they
+/// redirected.
 fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
     for (chain, from) in [(chain_of(owner), HOSTPORT_DNAT), (old_chain_of(owner), OLD_SNAT)] {
@@ -371,8 +374,8 @@ pub(crate) fn remove(
     change_all(nft, &programs, NAT, |_, tables| delete(tables, owner, deleted))
 }
 
-/// Deletes the published ports of the containers of a network that `keep` refuses. Adds to `deleted` where they were redirected,
-/// some perhaps twice.
+/// Deletes the published ports of the containers of a network that `keep` refuses. Adds to `deleted` where they were
+/// redirected, some perhaps twice.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -6,8 +6,8 @@
 //! -A CNI-6fa081a84f4feb16e3c81d3f ! -d 224.0.0.0/4 -m comment --comment "…" -j MASQUERADE
 //! ```
 //!
-//! If a container has two interfaces in one network, they share the chain. With an outbound address, `SNAT --to-source` is in place of
-//! `MASQUERADE`.
+//! If a container has two interfaces in one network, they share the chain. With an outbound address, `SNAT --to-source`
+//! is in place of `MASQUERADE`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,8 +23,8 @@ use crate::wire::Nft;
 const NAT: &str = "nat";
 const POSTROUTING: &str = "POSTROUTING";
 
-/// Addresses of containers, and the ones that others see instead, at most one of each family. Without one, it is that of the interface
-/// by which a packet leaves.
+/// Addresses of containers, and the ones that others see instead, at most one of each family. Without one, it is that
+/// of the interface by which a packet leaves.
 #[derive(Debug, Default)]
 pub(crate) struct Masqueraded {
     pub(crate) addresses: Vec<IpNet>,
@@ -48,8 +48,8 @@ fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec
     rules
 }
 
-/// Plans to delete the rules of POSTROUTING for `addresses`, or all if there are none. The chain is deleted with the last of
-/// them.
+/// Plans to delete the rules of POSTROUTING for `addresses`, or all if there are none. The chain is deleted with the
+/// last of them.
 fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
     if !tables.has_chain(NAT, chain)? {
         return Ok(Vec::new());
@@ -130,7 +130,8 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// Deletes the masquerading of an attachment. Without addresses, also that of the container's other interfaces in the network.
+/// Deletes the masquerading of an attachment. Without addresses, also that of the container's other interfaces in the
+/// network.
 pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
     let chain = owner.masquerade_chain();
     let programs = find_programs(nft.as_deref_mut(), NAT, Some(&chain))?;

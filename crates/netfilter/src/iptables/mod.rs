@@ -1,7 +1,7 @@
 //! iptables: masquerading, published ports and forwarding with the rules of the reference plugins.
 //!
-//! `masquerade`, `host_ports`, `cni_forward` and `accept` say which rules are required, and plan the changes. `tables` reads the rules
-//! that exist and makes the changes, by netlink or with the programs of iptables.
+//! `masquerade`, `host_ports`, `cni_forward` and `accept` say which rules are required, and plan the changes. `tables`
+//! reads the rules that exist and makes the changes, by netlink or with the programs of iptables.
 
 pub(crate) mod accept;
 mod change;

@@ -105,8 +105,8 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
     Ok(steps)
 }
 
-/// The rules of a chain, or of all chains of a table, that `keep` selects. If `to` names chains, only rules that jump to one
-/// of them.
+/// The rules of a chain, or of all chains of a table, that `keep` selects. If `to` names chains, only rules that jump
+/// to one of them.
 pub(crate) fn list_rules(
     nft: &mut Nft,
     table: Table,

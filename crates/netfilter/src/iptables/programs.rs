@@ -1,6 +1,6 @@
-//! iptables has two variants with separate rules: `iptables-nft` writes them to nf_tables, `iptables-legacy` to an older
-//! interface of the kernel. A host can have rules in both. `iptables` without a suffix is the administrator's choice, and we
-//! create rules there. We delete rules from both.
+//! iptables has two variants with separate rules: `iptables-nft` writes them to nf_tables, `iptables-legacy` to an
+//! older interface of the kernel. A host can have rules in both. `iptables` without a suffix is the administrator's
+//! choice, and we create rules there. We delete rules from both.
 
 use std::path::PathBuf;
 
@@ -52,8 +52,8 @@ impl Program {
 
     /// The rules of one table or of all tables, as `iptables-save` prints them.
     ///
-    /// It creates no legacy table, and runs no program if there is none. Without the program there can be no legacy rules of
-    /// ours or of the reference plugins.
+    /// It creates no legacy table, and runs no program if there is none. Without the program there can be no legacy
+    /// rules of ours or of the reference plugins.
     pub(crate) fn save(self, tables: &[&str]) -> Result<String, KernelError> {
         let is_legacy = self.variant == Variant::Legacy;
         if is_legacy && !tables.iter().any(|table| has_legacy_table(self.family, table)) {
@@ -69,8 +69,8 @@ impl Program {
         }
     }
 
-    /// Reads the rules, lets `plan` write a script for `iptables-restore`, and runs it. It makes all changes or none. An empty
-    /// script is not run.
+    /// Reads the rules, lets `plan` write a script for `iptables-restore`, and runs it. It makes all changes or none.
+    /// An empty script is not run.
     pub(crate) fn change(
         self,
         tables: &[&str],
@@ -96,8 +96,8 @@ impl Program {
     }
 }
 
-/// The programs that may list rules of ours or of the reference plugins: those of the nf_tables variant for the families in
-/// `nft` (IPv4, IPv6), and the legacy ones if their `table` exists.
+/// The programs that may list rules of ours or of the reference plugins: those of the nf_tables variant for the
+/// families in `nft` (IPv4, IPv6), and the legacy ones if their `table` exists.
 pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {

@@ -1,12 +1,14 @@
 //! Reads and changes the rules of iptables.
 //!
-//! Changes are planned from the rules that exist, then made all at once. If iptables is the nf_tables variant, this process
-//! does both by netlink, as `iptables-nft` would. To run `iptables-save` and `iptables-restore` instead would cost each ADD
-//! 8 ms more CPU time, and about 25 ms with 2,000 rules of other programs in the table. They are run in these cases:
+//! Changes are planned from the rules that exist, then made all at once. If iptables is the nf_tables variant, this
+//! process does both by netlink, as `iptables-nft` would. To run `iptables-save` and `iptables-restore` instead would
+//! cost each ADD 8 ms more CPU time, and about 25 ms with 2,000 rules of other programs in the table. They are run in
+//! these cases:
 //!
 //! - for the legacy variant, or if `iptables` is a wrapper;
 //! - to write matches that we do not use ourselves, from `conditionsV4` and `conditionsV6` of portmap;
-//! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` lists them all.
+//! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` lists them
+//!   all.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
@@ -102,7 +104,8 @@ impl<'a> Tables<'a> {
             || rules.iter().any(|(of, listed)| (*of, listed.chain.as_str()) == (table, name))
     }
 
-    /// Whether a base chain drops all packets that no rule accepts: by its policy, or by a last rule without conditions.
+    /// Whether a base chain drops all packets that no rule accepts: by its policy, or by a last rule without
+    /// conditions.
     pub(crate) fn refuses_all(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         let drops = matches!(self, Self::Saved { chains, .. }
             if chains.iter().any(|chain| (chain.table, chain.name, chain.policy) == (table, name, "DROP")));
@@ -134,8 +137,8 @@ impl<'a> Tables<'a> {
         self.list(table, None, &[], keep)
     }
 
-    /// Those of the `required` rules that do not exist. Comments are not compared, because they differ between versions of the
-    /// reference plugins.
+    /// Those of the `required` rules that do not exist. Comments are not compared, because they differ between versions
+    /// of the reference plugins.
     pub(crate) fn missing(&mut self, mut required: Vec<RequiredRule>) -> Result<Vec<RequiredRule>, KernelError> {
         let chains: BTreeSet<(&str, String)> = required.iter().map(|rule| (rule.table, rule.chain.clone())).collect();
         for (table, chain) in chains {
@@ -167,8 +170,8 @@ impl<'a> Tables<'a> {
         Ok(changes)
     }
 
-    /// The rules that jump to a chain. By netlink only the chains `from` are searched, because a whole table can be long. If
-    /// there are other rules, the kernel refuses to delete the chain, and `iptables-save` lists them.
+    /// The rules that jump to a chain. By netlink only the chains `from` are searched, because a whole table can be
+    /// long. If there are other rules, the kernel refuses to delete the chain, and `iptables-save` lists them.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
@@ -185,7 +188,8 @@ impl<'a> Tables<'a> {
         Ok(jumps)
     }
 
-    /// The rules of a chain, or of all chains, that `keep` selects. If `to` names chains, only rules that jump to one of them.
+    /// The rules of a chain, or of all chains, that `keep` selects. If `to` names chains, only rules that jump to one
+    /// of them.
     fn list(
         &mut self,
         table: &'static str,

@@ -22,8 +22,8 @@ pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 /// The version: the name of an empty chain in each table, because the kernel never changes the comment of a table.
 ///
-/// A change of a chain, a set or a rule needs a new number, also in [`model::FIREWALL_LAYOUT`]. Otherwise hosts with running
-/// containers keep the old rules.
+/// A change of a chain, a set or a rule needs a new number, also in [`model::FIREWALL_LAYOUT`]. Otherwise hosts with
+/// running containers keep the old rules.
 pub(crate) const VERSION: &str = "layout-2";
 /// The comment of both tables.
 pub(super) const COMMENT: &str = "container networks; made by cnm";
@@ -49,8 +49,8 @@ pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) 
     [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
-/// The networks that use a shared chain. No packet is looked up here. The key is a hash of the user and one of the chain's
-/// name.
+/// The networks that use a shared chain. No packet is looked up here. The key is a hash of the user and one of the
+/// chain's name.
 pub(crate) static USERS: Set = map("chain_users", &[DataType::Mark; 4]);
 
 /// A chain as it should be.
@@ -89,8 +89,8 @@ impl Chain {
 pub(crate) struct Base {
     pub(crate) table: Table,
     pub(crate) sets: &'static [&'static Set],
-    /// Chains whose rules are not described here: the administrator's, and text for nft(8). They are created if they are
-    /// missing, and never changed.
+    /// Chains whose rules are not described here: the administrator's, and text for nft(8). They are created if they
+    /// are missing, and never changed.
     pub(crate) open_chains: &'static [&'static str],
     /// In the order of creation: a chain comes before those that jump to it.
     pub(crate) chains: fn() -> Vec<Chain>,
@@ -108,8 +108,8 @@ impl Base {
 /// What is the same for all shared chains of one kind.
 #[derive(Debug)]
 pub(crate) struct ChainKind {
-    /// The names of the chains are `<prefix>-<interface>`, with a subnet `<prefix>-<interface>-<subnet>`. Behind that, `//` is before
-    /// each argument.
+    /// The names of the chains are `<prefix>-<interface>`, with a subnet `<prefix>-<interface>-<subnet>`. Behind that,
+    /// `//` is before each argument.
     pub(crate) prefix: &'static str,
     pub(crate) scope: Scope,
     pub(crate) base: &'static Base,
@@ -118,8 +118,8 @@ pub(crate) struct ChainKind {
     pub(crate) elements: fn(&SharedChain) -> Vec<Element>,
     /// What the chain does, for errors. `{device}` stands for the interface.
     pub(crate) purpose: &'static str,
-    /// Why it is impossible if such an element jumps to another chain. `{other}` stands for that chain, and `{networks}` for those
-    /// that use it.
+    /// Why it is impossible if such an element jumps to another chain. `{other}` stands for that chain, and
+    /// `{networks}` for those that use it.
     pub(crate) conflict: &'static str,
 }
 
@@ -205,8 +205,8 @@ impl SharedChain {
         self.user(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// The element of [`USERS`] for one endpoint. Only endpoints of other drivers have some, because these drivers do not
-    /// tell when the last endpoint of a network is deleted.
+    /// The element of [`USERS`] for one endpoint. Only endpoints of other drivers have some, because these drivers do
+    /// not tell when the last endpoint of a network is deleted.
     pub(crate) fn endpoint_user(&self, owner: &Owner) -> Element {
         self.user(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }

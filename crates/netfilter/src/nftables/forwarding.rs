@@ -9,8 +9,8 @@ use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Verdic
 
 /// The endpoints that have elements of their own in [`USERS`]. DEL of others is one question.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
-/// The subnets that were added to a zone of firewalld: the handle of its table, and a hash of the subnet. firewalld forgets them when
-/// it is reloaded, and then its table has another handle.
+/// The subnets that were added to a zone of firewalld: the handle of its table, and a hash of the subnet. firewalld
+/// forgets them when it is reloaded, and then its table has another handle.
 pub(crate) static ZONED: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// Bridge with an ingress policy -> its chain, for packets from the bridge.
 static FROM: Set = map("ingress_from", &[DataType::Ifname]);
@@ -71,7 +71,8 @@ pub(super) static ACCEPT: ChainKind = ChainKind {
 };
 /// An empty chain like [`ACCEPT`], for a [`ForwardAccept`] that also accepts new connections to the subnet.
 pub(super) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// An empty chain like [`ACCEPT`], for an attachment with the backend iptables. The rules in iptables belong to the attachment.
+/// An empty chain like [`ACCEPT`], for an attachment with the backend iptables. The rules in iptables belong to the
+/// attachment.
 pub(super) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 /// The accept rules that some chains record.

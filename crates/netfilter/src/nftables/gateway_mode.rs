@@ -30,8 +30,8 @@ static ROUTED4: ChainKind =
     kind("gateway-mode4-routed", |chain| rules(chain, Some(Family::V4)), |chain| vec![chain.device_element(&TO4)]);
 static ROUTED6: ChainKind =
     kind("gateway-mode6-routed", |chain| rules(chain, Some(Family::V6)), |chain| vec![chain.device_element(&TO6)]);
-/// As [`NAT4`] and [`NAT6`]. The arguments are the interfaces from which published ports can also be reached at the endpoints' own
-/// addresses.
+/// As [`NAT4`] and [`NAT6`]. The arguments are the interfaces from which published ports can also be reached at the
+/// endpoints' own addresses.
 static TRUSTED4: ChainKind =
     kind("gateway-mode4-trusted", |chain| trusted_rules(chain, Family::V4), |chain| vec![chain.device_element(&TO4)]);
 static TRUSTED6: ChainKind =

@@ -2,8 +2,8 @@
 //!
 //! Each firewall feature has a module that describes its sets, chains and rules with the types in `definition`.
 //! `required` says which of them an intent needs, and `ruleset` creates, compares and deletes them. Published ports
-//! (`ports`) and the senders of VXLAN packets (`vxlan_senders`) have more elements than ADD can look up one by one, so they
-//! plan the changes of their elements themselves. `upgrade` replaces the tables of an outdated layout.
+//! (`ports`) and the senders of VXLAN packets (`vxlan_senders`) have more elements than ADD can look up one by one, so
+//! they plan the changes of their elements themselves. `upgrade` replaces the tables of an outdated layout.
 
 mod conflict;
 pub(crate) mod definition;

@@ -45,8 +45,8 @@ impl ForwardChain {
 
 type EachChain<'a> = &'a mut dyn FnMut(&ForwardAccept, &ForwardChain, Vec<ListedRule>, bool);
 
-/// Calls `each` for the chains that see packets of the subnets, with the accept rules that exist there, and whether the chain
-/// drops other packets. This lists all chains, so only the first and the last endpoint of a subnet do it.
+/// Calls `each` for the chains that see packets of the subnets, with the accept rules that exist there, and whether the
+/// chain drops other packets. This lists all chains, so only the first and the last endpoint of a subnet do it.
 fn for_each_chain(nft: &mut Nft, accepts: &[ForwardAccept], each: EachChain<'_>) -> Result<(), KernelError> {
     if accepts.is_empty() {
         return Ok(());

@@ -104,8 +104,8 @@ pub(crate) static BASE: Base = Base {
 
         vec![
             Chain { table: INET, name: PUBLISH.into(), hook: None, rules },
-            // Called after the chains of iptables, because the first chain that redirects a connection decides. So the ports
-            // of the reference plugins and the services of kube-proxy come first.
+            // Called after the chains of iptables, because the first chain that redirects a connection decides. So the
+            // ports of the reference plugins and the services of kube-proxy come first.
             Chain::with_hook("publish-prerouting", hook("nat", 0, -99), jump("from others to an address of the host")),
             Chain::with_hook("publish-output", hook("nat", 3, -99), jump("from the host to its own address")),
             // Called before `postrouting`, because the first chain that masquerades a connection decides.
@@ -140,8 +140,8 @@ fn redirect(family: Family) -> Vec<Rule> {
     rules
 }
 
-/// Leaves packets to other loopback addresses than 127.0.0.1 to programs of the host, for example to a resolver at 127.0.0.53. The
-/// kernel forwards none to `::1`.
+/// Leaves packets to other loopback addresses than 127.0.0.1 to programs of the host, for example to a resolver at
+/// 127.0.0.53. The kernel forwards none to `::1`.
 pub(super) fn keep_loopback(family: Family) -> Rule {
     let rule = if family.is_v6() {
         Rule::default().daddr(IpAddr::from(Ipv6Addr::LOCALHOST).into())

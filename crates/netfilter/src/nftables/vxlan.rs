@@ -1,7 +1,7 @@
 //! The chains and sets by which VXLAN packets are accepted for an overlay: from its hosts only.
 //!
-//! The network identifier is compared by a rule. It is not part of a key: nft(8) has no type for it, and versions before 1.0.6
-//! abort if a key has such a part.
+//! The network identifier is compared by a rule. It is not part of a key: nft(8) has no type for it, and versions
+//! before 1.0.6 abort if a key has such a part.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,8 +46,8 @@ pub(super) struct Overlay {
 pub(super) struct Senders {
     pub(super) hosts4: Set,
     pub(super) hosts6: Set,
-    /// Interfaces behind which every host may send, because the overlay finds its hosts by multicast, or because its control
-    /// plane has not found them yet.
+    /// Interfaces behind which every host may send, because the overlay finds its hosts by multicast, or because its
+    /// control plane has not found them yet.
     pub(super) devices: Set,
     /// The interface with the IPv6 address of the tunnels.
     pub(super) underlays6: Set,
@@ -87,7 +87,8 @@ impl Overlay {
         let from_host = |family, set| Rule::default().family(family).lookup(&[Selector::saddr(family)], set);
         let accepted = [
             (from_host(Family::V4, hosts4).by_reverse_path(), "from a host of the overlay"),
-            // The kernel allocates memory for each look-up of an IPv6 route, which would cost a tenth of the throughput.
+            // The kernel allocates memory for each look-up of an IPv6 route, which would cost a tenth of the
+            // throughput.
             (
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
                 "from a host of the overlay, by the usual interface",

@@ -1,10 +1,10 @@
 //! Creates and deletes the overlays of a network ([`Intent::Vxlan`]), and keeps the lists of their senders.
 //!
-//! An overlay may have more senders than ADD can look up one by one. So the comment of its element in [`OVERLAYS`] has a hash of
-//! them: if it is right, all elements exist.
+//! An overlay may have more senders than ADD can look up one by one. So the comment of its element in [`OVERLAYS`] has
+//! a hash of them: if it is right, all elements exist.
 //!
-//! If a control plane finds the hosts ([`VxlanSenders::Dynamic`]), ADD creates the chain, and `overlay-agent` keeps the list of
-//! hosts ([`set_hosts`]).
+//! If a control plane finds the hosts ([`VxlanSenders::Dynamic`]), ADD creates the chain, and `overlay-agent` keeps the
+//! list of hosts ([`set_hosts`]).
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -129,10 +129,11 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
-/// Accepts the packets of a dynamic overlay from these hosts only. Other overlays, and those that DEL has deleted, are not
-/// changed.
+/// Accepts the packets of a dynamic overlay from these hosts only. Other overlays, and those that DEL has deleted, are
+/// not changed.
 ///
-/// No lock is needed: each transaction writes the overlay's element in [`OVERLAYS`] again, so the kernel refuses it after a DEL.
+/// No lock is needed: each transaction writes the overlay's element in [`OVERLAYS`] again, so the kernel refuses it
+/// after a DEL.
 pub(crate) fn set_hosts(
     nft: &mut Nft,
     network: &str,

@@ -1,4 +1,5 @@
-//! The attributes of messages, with the names that they have in the kernel (`linux/netfilter/nf_tables.h`). A match has those of a target.
+//! The attributes of messages, with the names that they have in the kernel (`linux/netfilter/nf_tables.h`). A match has
+//! those of a target.
 
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 pub(crate) const NFTA_HOOK_HOOKNUM: u16 = 1;

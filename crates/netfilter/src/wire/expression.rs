@@ -52,8 +52,8 @@ impl Selector {
     pub(crate) const SPORT: Self = Self::Payload { base: 2, offset: 0, length: 2 };
     /// The destination port of TCP, UDP and SCTP.
     pub(crate) const DPORT: Self = Self::Payload { base: 2, offset: 2, length: 2 };
-    /// The VNI of a VXLAN packet and the reserved byte after it, `@th,96,32`: behind the 8 bytes of the UDP header and 4 of
-    /// the VXLAN header.
+    /// The VNI of a VXLAN packet and the reserved byte after it, `@th,96,32`: behind the 8 bytes of the UDP header and
+    /// 4 of the VXLAN header.
     pub(crate) const VNI: Self = Self::Payload { base: 2, offset: 12, length: 4 };
 
     /// `ip saddr` or `ip6 saddr`.

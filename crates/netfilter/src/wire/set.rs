@@ -190,8 +190,8 @@ impl Set {
                 });
             });
         }
-        // The kernel requires an id within the transaction. We refer to all but anonymous sets by name, so theirs is 0. It must differ from
-        // those of anonymous sets: kernel 6.1 takes the first set with the id.
+        // The kernel requires an id within the transaction. We refer to all but anonymous sets by name, so theirs is 0.
+        // It must differ from those of anonymous sets: kernel 6.1 takes the first set with the id.
         batch.be32(NFTA_SET_ID, self.anonymous);
         batch.attribute(NFTA_SET_USERDATA, &user_data);
     }

@@ -35,8 +35,8 @@ pub(crate) struct Nft {
 }
 
 impl Nft {
-    /// Opens a socket in the network namespace of the calling thread, and asks the first questions. Fails if the kernel has no
-    /// nf_tables.
+    /// Opens a socket in the network namespace of the calling thread, and asks the first questions. Fails if the kernel
+    /// has no nf_tables.
     pub(crate) fn open(questions: &[Question<'_>]) -> Result<(Self, View), KernelError> {
         let socket = Netlink::open(netlink::NETFILTER).map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket };
@@ -123,7 +123,8 @@ impl Nft {
         self.commit_once(None, steps)
     }
 
-    /// Lets the kernel check changes without making them. Returns the first step that it refuses, with the error number.
+    /// Lets the kernel check changes without making them. Returns the first step that it refuses, with the error
+    /// number.
     pub(crate) fn try_out(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
         let (_, refusal) = self.send(None, steps, false)?;
         Ok(refusal.and_then(|(index, refusal)| Some((index.checked_sub(1)?, refusal.errno))))
@@ -145,8 +146,8 @@ impl Nft {
         }
     }
 
-    /// Sends a transaction. Without its `end`, the kernel makes no changes. Returns whether the kernel has accepted a message, and
-    /// the first one that it refuses.
+    /// Sends a transaction. Without its `end`, the kernel makes no changes. Returns whether the kernel has accepted a
+    /// message, and the first one that it refuses.
     fn send(
         &mut self,
         generation: Option<u32>,

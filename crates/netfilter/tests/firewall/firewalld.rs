@@ -140,7 +140,8 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
     });
 }
 
-/// 6580995 and 1d1cf5d list each address in a set. After an upgrade, DEL without prevResult and GC find them in the new one.
+/// 6580995 and 1d1cf5d list each address in a set. After an upgrade, DEL without prevResult and GC find them in the new
+/// one.
 #[test]
 fn del_removes_addresses_that_an_older_version_has_added() {
     for by_gc in [false, true] {

@@ -109,8 +109,8 @@ fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
     });
 }
 
-/// Loads what the first released version creates for [`all_endpoints`], but the chain `vxlan`: newer versions of nft refuse its
-/// name. Before that version, some sets were called `veiled`.
+/// Loads what the first released version creates for [`all_endpoints`], but the chain `vxlan`: newer versions of nft
+/// refuse its name. Before that version, some sets were called `veiled`.
 pub(crate) fn load_first_layout(masqueraded: &str) {
     run(&format!("sed 's/masqueraded/{masqueraded}/' '{}' | nft -f -", file("layout-1.nft").display()));
 }
@@ -244,11 +244,11 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
 mod deb {
     use super::*;
 
-    /// Administrators save the rules of the host with `nft list ruleset >/etc/nftables.conf`. If nft cannot load one name or type
-    /// in this file, the host boots without any rules.
+    /// Administrators save the rules of the host with `nft list ruleset >/etc/nftables.conf`. If nft cannot load one
+    /// name or type in this file, the host boots without any rules.
     ///
-    /// The version of bullseye cannot load maps whose data has several parts. But it must list them: it aborts if it does not
-    /// know the length of a key.
+    /// The version of bullseye cannot load maps whose data has several parts. But it must list them: it aborts if it
+    /// does not know the length of a key.
     #[test]
     fn every_version_of_nft_loads_its_own_listing() {
         for release in ["bullseye", "bookworm", "trixie", "sid"] {

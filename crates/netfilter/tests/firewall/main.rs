@@ -1,6 +1,6 @@
-//! Tests of the firewall with the real kernel, in new network namespaces. They need root, nft, iptables, ip, ping, conntrack,
-//! busctl, firewalld and the reference plugins (`apt-get install nftables iptables iproute2 iputils-ping conntrack systemd
-//! firewalld containernetworking-plugins`).
+//! Tests of the firewall with the real kernel, in new network namespaces. They need root, nft, iptables, ip, ping,
+//! conntrack, busctl, firewalld and the reference plugins (`apt-get install nftables iptables iproute2 iputils-ping
+//! conntrack systemd firewalld containernetworking-plugins`).
 
 mod namespace;
 

@@ -65,8 +65,8 @@ pub(crate) fn sorted(listed: &str) -> String {
 }
 
 /// Creates two containers, `left` (10.1.2.3) and `right` (10.1.2.4), on the bridge `cni0` (10.1.2.1), and another host
-/// `outside` (192.0.2.2), which has no route to the containers. IPv6: fd00:1:: and 2001:db8::. Returns the prefix of the
-/// names of their namespaces.
+/// `outside` (192.0.2.2), which has no route to the containers. IPv6: fd00:1:: and 2001:db8::. Returns the prefix of
+/// the names of their namespaces.
 pub(crate) fn topology() -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let name = format!("t{}", NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -112,8 +112,8 @@ pub(crate) fn use_variant(variant: &str) {
     assert!(run("iptables --version").contains(expected));
 }
 
-/// Whether an address answers one of twenty pings from a namespace. The first ones may be lost: the kernel repeats an ARP request
-/// only after a second, and drops the waiting packets after three seconds.
+/// Whether an address answers one of twenty pings from a namespace. The first ones may be lost: the kernel repeats an
+/// ARP request only after a second, and drops the waiting packets after three seconds.
 pub(crate) fn pings(namespace: &str, to: &str) -> bool {
     (0..20).any(|_| attempt(&format!("ip netns exec {namespace} ping -c1 -W1 {to}")).is_ok())
 }

@@ -6,8 +6,8 @@ use netfilter::HostFirewall;
 use crate::forwarding::forward;
 use crate::namespace::{in_namespace, owner, run, use_variant};
 
-/// Tables and chains, and how many accept rules each chain gets for an IPv4 and an IPv6 subnet. Some have names that iptables
-/// uses, too.
+/// Tables and chains, and how many accept rules each chain gets for an IPv4 and an IPv6 subnet. Some have names that
+/// iptables uses, too.
 const CHAINS: [(&str, &str, &str, usize); 10] = [
     ("inet filter", "FORWARD", "hook forward priority 0; policy drop", 6),
     ("inet filter", "INPUT", "hook input priority 0; policy drop", 0),

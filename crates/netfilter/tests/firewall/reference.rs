@@ -112,7 +112,8 @@ fn del_deletes_the_nftables_rules_of_the_reference_plugin() {
     });
 }
 
-/// Debian's version of the reference plugin has no nftables for `portmap`, so the test writes the rules as version 1.6 does.
+/// Debian's version of the reference plugin has no nftables for `portmap`, so the test writes the rules as version 1.6
+/// does.
 #[test]
 fn del_deletes_the_ports_that_the_reference_plugin_has_published_by_nftables() {
     in_namespace(|| {

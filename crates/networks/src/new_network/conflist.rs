@@ -29,7 +29,8 @@ impl NewNetwork {
         self.conflist_with_ipam(None)
     }
 
-    /// The CNI configuration of the network, whose addresses another IPAM plugin gives. `ipam` is the configuration of that plugin.
+    /// The CNI configuration of the network, whose addresses another IPAM plugin gives. `ipam` is the configuration of
+    /// that plugin.
     ///
     /// # Errors
     /// As [`NewNetwork::conflist`].
@@ -108,7 +109,8 @@ impl NewNetwork {
         Ok(())
     }
 
-    /// Checks that the containers can reach a DHCP server, and that no subnet was chosen, because the server assigns the addresses.
+    /// Checks that the containers can reach a DHCP server, and that no subnet was chosen, because the server assigns
+    /// the addresses.
     fn check_dhcp(&self) -> Result<(), Error> {
         let (why, advice) = if self.driver == Driver::Overlay {
             ("an overlay is not connected to the LAN", "use -d macvlan")
@@ -137,8 +139,8 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Docker's default: other networks and machines reach only published ports. `ingressPolicy` of the plugin `firewall` would
-            // also drop packets from other networks to published ports.
+            // Docker's default: other networks and machines reach only published ports. `ingressPolicy` of the plugin
+            // `firewall` would also drop packets from other networks to published ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));
@@ -185,14 +187,14 @@ pub(crate) fn dns_plugin() -> Value {
     json!({"type": "dnsname", "domainName": DNS_DOMAIN, "capabilities": {"aliases": true}})
 }
 
-/// The name of the bridge of a network: `br-` and the short id, as in Docker. With a VLAN, it is shorter, because the gateway's interface
-/// has the number of the VLAN behind it: `br-4b5e57f.4094`.
+/// The name of the bridge of a network: `br-` and the short id, as in Docker. With a VLAN, it is shorter, because the
+/// gateway's interface has the number of the VLAN behind it: `br-4b5e57f.4094`.
 fn bridge_name(network: &str, has_vlan: bool) -> String {
     format!("br-{}", &network_id(network)[..if has_vlan { 7 } else { 12 }])
 }
 
-/// The VXLAN network identifier of an overlay. It follows from the name, so that the same command on each host creates the same
-/// network.
+/// The VXLAN network identifier of an overlay. It follows from the name, so that the same command on each host creates
+/// the same network.
 pub(crate) fn derived_vni(network: &str) -> u32 {
     let digest = Sha256::digest(network);
     let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);

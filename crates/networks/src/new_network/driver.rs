@@ -1,4 +1,5 @@
-//! Network drivers, and which names are network drivers and IPAM drivers. CNI has no way to ask a plugin what it is for, so the known ones are listed.
+//! Network drivers, and which names are network drivers and IPAM drivers. CNI has no way to ask a plugin what it is
+//! for, so the known ones are listed.
 
 use libcni::runtime::Runtime;
 
@@ -28,7 +29,8 @@ const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay"
 pub enum Driver {
     /// A bridge that the network creates.
     Bridge,
-    /// A bridge of the host that exists already, with a LAN behind it. It is the driver `bridge` with podman's option `mode=unmanaged`.
+    /// A bridge of the host that exists already, with a LAN behind it. It is the driver `bridge` with podman's option
+    /// `mode=unmanaged`.
     UnmanagedBridge,
     /// Each container has its own MAC address on the host's LAN.
     Macvlan,

@@ -86,8 +86,8 @@ impl NewNetwork {
             if first > last {
                 return Err(Error::config(format!("IP range {first}-{last}: the first address is after the last")));
             }
-            // host-local knows that containers cannot have the first and the last address of a subnet. It would assign them if they
-            // were in the configuration.
+            // host-local knows that containers cannot have the first and the last address of a subnet. It would assign
+            // them if they were in the configuration.
             if *first != subnet.network() {
                 conf["rangeStart"] = json!(first);
             }
@@ -99,7 +99,8 @@ impl NewNetwork {
     }
 }
 
-/// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and nerdctl pass.
+/// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and
+/// nerdctl pass.
 pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError> {
     if !options.default_route {
         let error =
@@ -125,8 +126,8 @@ pub fn static_addresses(ipam: &Value) -> Vec<(IpNet, Option<IpAddr>)> {
     entries.filter_map(read).collect()
 }
 
-/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns all its default
-/// routes. Other plugins have keys that we do not know, but most of them have `routes`.
+/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns
+/// all its default routes. Other plugins have keys that we do not know, but most of them have `routes`.
 pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
     for (address, gateway) in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
@@ -156,7 +157,8 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
 pub const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
 impl NewNetwork {
-    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's IPAM plugin.
+    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's
+    /// IPAM plugin.
     ///
     /// # Errors
     /// If an address is in no subnet, or a host would have it as the gateway of the containers.
@@ -189,8 +191,8 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4 and IPv6, it is for
-    /// the subnet that can be divided so.
+    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4
+    /// and IPv6, it is for the subnet that can be divided so.
     fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         option.filter(|prefix| self.range.is_none() && is_valid(prefix))

@@ -223,7 +223,8 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     cni::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }
-            // podman has a third value, "strict", which also drops packets of networks that are not isolated themselves.
+            // podman has a third value, "strict", which also drops packets of networks that are not isolated
+            // themselves.
             Isolate => parsed.isolated = value == "strict" || flag(value).map_err(context)?,
             NoDefaultRoute => parsed.default_route = !flag(value).map_err(context)?,
             HostPrefix => {
@@ -296,8 +297,8 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
     Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
 }
 
-/// Replaces the key in the error of a plugin by the name that it has in the `options` of the user. `interface_option` is
-/// the option that the user has set by `--interface-name`.
+/// Replaces the key in the error of a plugin by the name that it has in the `options` of the user. `interface_option`
+/// is the option that the user has set by `--interface-name`.
 pub(crate) fn name_option(
     mut error: Error,
     options: &BTreeMap<String, String>,

@@ -18,8 +18,8 @@ pub struct Route {
 }
 
 impl Route {
-    /// podman's types of routes without a gateway. With each of them, a program of the container gets an error at once, so they all
-    /// become `unreachable`.
+    /// podman's types of routes without a gateway. With each of them, a program of the container gets an error at once,
+    /// so they all become `unreachable`.
     pub const TYPES_WITHOUT_GATEWAY: [&str; 3] = ["blackhole", "unreachable", "prohibit"];
 }
 

@@ -12,7 +12,8 @@ use crate::readable::Readable;
 /// Exists on nodes of Kubernetes.
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// On a node of Kubernetes, checks that another file comes before the new one: containerd and CRI-O use the first file for pods.
+/// On a node of Kubernetes, checks that another file comes before the new one: containerd and CRI-O use the first file
+/// for pods.
 pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
     let first = first_file(directory)?;
     if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {
@@ -27,8 +28,8 @@ pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
 
 /// Writes the file of a network.
 pub(crate) fn write(path: &Path, conflist: &Value) -> Result<(), Error> {
-    // Runtimes read only files with the extensions conf, conflist and json. The caller has the lock of the directory, so
-    // one name is enough, and a killed `cnm` leaves at most one file.
+    // Runtimes read only files with the extensions conf, conflist and json. The caller has the lock of the directory,
+    // so one name is enough, and a killed `cnm` leaves at most one file.
     let temporary = path.with_file_name("zz-cnm.new");
     let text = serde_json::to_string_pretty(&Readable(conflist)).unwrap_or_default() + "\n";
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)

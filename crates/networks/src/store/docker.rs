@@ -1,4 +1,5 @@
-//! The networks of Docker that have the driver `cnm-overlay`: `/var/lib/cnm/docker/ID.json`. Docker describes a network only when it is created.
+//! The networks of Docker that have the driver `cnm-overlay`: `/var/lib/cnm/docker/ID.json`. Docker describes a network
+//! only when it is created.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of Docker's
-//! driver.
+//! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of
+//! Docker's driver.
 
 pub(crate) mod conflist;
 pub mod docker;

@@ -59,7 +59,8 @@ async fn run(lab: &mut Lab, changes: u16) {
 #[ignore = "a measurement"]
 async fn cost_of_a_new_container() {
     let mut lab = Lab::new(HOSTS).await;
-    // The hosts find each other with one container each. With all of them, the simulation of this takes ten times as long.
+    // The hosts find each other with one container each. With all of them, the simulation of this takes ten times as
+    // long.
     create_everywhere(&mut lab, 0..1).await;
     create_everywhere(&mut lab, 1..CONTAINERS).await;
     let start = used(&lab);

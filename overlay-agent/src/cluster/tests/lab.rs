@@ -1,4 +1,5 @@
-//! Runs many agents in one process, connected by a network in memory. tokio's clock is paused, so waiting takes no time.
+//! Runs many agents in one process, connected by a network in memory. tokio's clock is paused, so waiting takes no
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;

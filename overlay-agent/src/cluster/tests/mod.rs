@@ -196,7 +196,8 @@ async fn nothing_changes_for_the_others_while_an_agent_restarts() {
     }
 }
 
-/// Entries of complete hosts that an earlier process has written to the kernel are deleted if the new process does not know them.
+/// Entries of complete hosts that an earlier process has written to the kernel are deleted if the new process does not
+/// know them.
 #[tokio::test(start_paused = true)]
 async fn a_host_is_complete_only_when_all_its_endpoints_are_known() {
     let mut lab = Lab::new(4).await;
@@ -263,7 +264,8 @@ async fn forgotten_hosts_return_completely_when_a_partition_heals() {
         lab.run(SECOND * 4).await;
         for host in 0..8 {
             let others = if host < 4 { 4..8 } else { 0..4 };
-            // Besides them, a host of the own side may seem silent for a moment: the agent pings it before it forgets it.
+            // Besides them, a host of the own side may seem silent for a moment: the agent pings it before it forgets
+            // it.
             for other in others {
                 let other = lab.hosts[other].address;
                 let members = &lab.agent(host).members;

@@ -33,8 +33,8 @@ services:
         ipv4_address: 10.94.77.9
 ";
 
-/// Runs the project, with more containers of a service and a restart, and removes it. `network` is the part of the file about the network `shop`,
-/// whose subnet is 10.94.0.0/16. `container` opens a container's network namespace.
+/// Runs the project, with more containers of a service and a restart, and removes it. `network` is the part of the file
+/// about the network `shop`, whose subnet is 10.94.0.0/16. `container` opens a container's network namespace.
 #[track_caller]
 pub(crate) fn check_project<H: Deref<Target = Host>>(
     machine: &Machine<H>,

@@ -13,7 +13,8 @@ pub(crate) fn start_agent(machine: &Machine<&Host>) -> Running {
     machine.start_with_env(&[], &program, &["--config", "/run/overlay-agent.toml"])
 }
 
-/// Checks that the port of each host leads to these containers on all hosts, and that they see the address of the client.
+/// Checks that the port of each host leads to these containers on all hosts, and that they see the address of the
+/// client.
 #[track_caller]
 pub(crate) fn assert_every_host_publishes(cluster: &Cluster, containers: &[(&str, Sandbox)]) {
     let _servers: Vec<NamedServer> =

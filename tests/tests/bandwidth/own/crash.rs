@@ -1,4 +1,5 @@
-//! SIGKILL at every system call of ADD and DEL: the next DEL removes what is left, or GC if the sandbox no longer exists.
+//! SIGKILL at every system call of ADD and DEL: the next DEL removes what is left, or GC if the sandbox no longer
+//! exists.
 
 use cnm_tests::{Host, KillTest, SystemCalls, tests_in_parts};
 

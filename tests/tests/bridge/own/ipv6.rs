@@ -4,7 +4,8 @@ use cnm_tests::Host;
 
 use crate::{ipv4_network, nat_network};
 
-/// The host asks for the MAC address of a container with its link-local address, which it must not check for duplicates first.
+/// The host asks for the MAC address of a container with its link-local address, which it must not check for duplicates
+/// first.
 #[test]
 fn the_first_ipv6_connection_does_not_wait_for_duplicate_address_detection() {
     let host = Host::new();

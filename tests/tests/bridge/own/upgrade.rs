@@ -62,8 +62,8 @@ fn both_plugins_can_use_the_same_bridge_and_subnet() {
 }
 
 /// After a downgrade, the reference plugin (1.1.1) deletes the interface and releases the addresses. Then it fails,
-/// because its iptables chain is missing. The second DEL, which runtimes try, succeeds. Our nftables elements stay until
-/// the next DEL or GC of our plugin, or a reboot.
+/// because its iptables chain is missing. The second DEL, which runtimes try, succeeds. Our nftables elements stay
+/// until the next DEL or GC of our plugin, or a reboot.
 #[test]
 fn the_reference_plugin_deletes_our_containers_except_the_nftables_elements() {
     let host = Host::new();

@@ -1,5 +1,5 @@
-//! SIGKILL at every system call of ADD and DEL, also while the resolver is started or ended: the next DEL or GC removes the
-//! names and ends the resolver.
+//! SIGKILL at every system call of ADD and DEL, also while the resolver is started or ended: the next DEL or GC removes
+//! the names and ends the resolver.
 
 use cnm_tests::{Host, KillTest, eventually, tests_in_parts};
 
@@ -20,7 +20,8 @@ fn kill_test() -> KillTest {
     KillTest::chained(host, web.dns, sandbox, &attached)
 }
 
-/// The state is that before the test, and no resolver runs. It may have been starting, and ends when it finds no container.
+/// The state is that before the test, and no resolver runs. It may have been starting, and ends when it finds no
+/// container.
 fn compare(test: &KillTest) -> Result<(), String> {
     eventually("the resolver ends", || {
         let running = servers(test.host());

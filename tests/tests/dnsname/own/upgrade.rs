@@ -73,8 +73,8 @@ fn podmans_aardvark_dns_is_not_affected() {
 /// The files of podman's own plugin.
 const PODMAN: &str = "/run/containers/cni/dnsname/web";
 
-/// Connects two containers as podman 3 and 4 do with their own plugin `dnsname`, which Debian's package of ours replaces. Returns the
-/// first one.
+/// Connects two containers as podman 3 and 4 do with their own plugin `dnsname`, which Debian's package of ours
+/// replaces. Returns the first one.
 fn connect_by_podman(host: &Host, web: &Network) -> (Sandbox, AddResult) {
     let (old, attached) = host.attach(&web.bridge, "old");
     let [first, last] = ["10.1.1.2", "10.1.1.3"];

@@ -16,7 +16,8 @@ tests_in_parts!(
     del_of_our_bridge_cleans_up_after_a_killed_add,
 );
 
-/// The plugin is called after another project's bridge plugin. The host drops forwarded packets by the commands `drops`.
+/// The plugin is called after another project's bridge plugin. The host drops forwarded packets by the commands
+/// `drops`.
 fn kill_test(backend: &str, drops: &[&str]) -> KillTest {
     let host = Host::new();
     drops.iter().for_each(|line| drop(host.run(line)));

@@ -1,5 +1,5 @@
-//! All hosts have the same configuration: each assigns addresses of its own part of the subnet, and is the gateway with its
-//! own address.
+//! All hosts have the same configuration: each assigns addresses of its own part of the subnet, and is the gateway with
+//! its own address.
 
 use cnm_tests::Conf;
 use cnm_tests::cluster::{Cluster, Family, Plan};

@@ -1,5 +1,5 @@
-//! An overlay uses the kernel as well as a VXLAN network made with `ip`: with the same offloads, segment sizes and number
-//! of packets. `make bench-overlay` also measures both.
+//! An overlay uses the kernel as well as a VXLAN network made with `ip`: with the same offloads, segment sizes and
+//! number of packets. `make bench-overlay` also measures both.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! SIGKILL at every system call of ADD and DEL: the next DEL or GC removes what is left, but not the ports that the same
-//! container publishes on another network.
+//! SIGKILL at every system call of ADD and DEL: the next DEL or GC removes what is left, but not the ports that the
+//! same container publishes on another network.
 
 use cnm_tests::{Host, KillTest, Sandbox, tests_in_parts};
 use serde_json::{Value, json};

@@ -48,7 +48,8 @@ fn overlays_drop_router_advertisements_of_containers() {
     assert_only_lan_router_accepted(&conf.with("mtu", 1450).subnet("10.1.2.0/24"), "ov42");
 }
 
-/// At boot, a container may start before the host has received its first advertisement. The container enables forwarding.
+/// At boot, a container may start before the host has received its first advertisement. The container enables
+/// forwarding.
 #[test]
 fn the_host_gets_its_default_route_after_the_first_container() {
     let host = Host::new();

@@ -1,5 +1,5 @@
-//! SIGKILL at every system call of ADD and DEL: the next DEL restores the original values and deletes the file in which they
-//! were saved. If the sandbox no longer exists, DEL or GC deletes the file.
+//! SIGKILL at every system call of ADD and DEL: the next DEL restores the original values and deletes the file in which
+//! they were saved. If the sandbox no longer exists, DEL or GC deletes the file.
 
 use cnm_tests::{Host, KillTest, tests_in_parts};
 

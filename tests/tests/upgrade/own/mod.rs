@@ -48,8 +48,8 @@ impl Upgrade<'_> {
         }
     }
 
-    /// Calls the plugins under test on a host where the old ones have connected the containers `a`, `b` and `lost`. The sandboxes of
-    /// `lost` are deleted without DEL, and GC removes what is left of them. Returns the new containers.
+    /// Calls the plugins under test on a host where the old ones have connected the containers `a`, `b` and `lost`. The
+    /// sandboxes of `lost` are deleted without DEL, and GC removes what is left of them. Returns the new containers.
     fn go_on(&mut self, before: &Answers, a: &[Container], b: &[Container], lost: Vec<Container>) -> Vec<Container> {
         // Without the index of host-local, a cache that the reference plugin does not have.
         let host = self.host;
@@ -75,8 +75,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Connects containers with the old plugins, replaces these by the plugins under test, and disconnects all containers. Returns what
-/// does not work, and the state of the host afterwards.
+/// Connects containers with the old plugins, replaces these by the plugins under test, and disconnects all containers.
+/// Returns what does not work, and the state of the host afterwards.
 fn upgrade(old: &Plugins, networks: &[Chain]) -> (Vec<String>, Snapshot) {
     let host = Host::new();
     let (outside, server): (Sandbox, NamedServer) = outside_with_routes(&host);
@@ -95,8 +95,8 @@ fn upgrade(old: &Plugins, networks: &[Chain]) -> (Vec<String>, Snapshot) {
     (this.problems, host.snapshot().without(&["host link uplink", "outside link eth0"]))
 }
 
-/// Checks that an upgrade changes nothing for containers, except what `corrected` names, and leaves nothing on the host that the
-/// plugins under test do not leave, too.
+/// Checks that an upgrade changes nothing for containers, except what `corrected` names, and leaves nothing on the host
+/// that the plugins under test do not leave, too.
 #[track_caller]
 fn assert_upgrade(old: &Plugins, networks: &[Chain], corrected: &[&str]) {
     let (mut problems, left) = upgrade(old, networks);

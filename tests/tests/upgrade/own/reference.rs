@@ -8,7 +8,8 @@ use super::upgrade;
 /// The networks without keys that the reference plugins do not have. Debian 12's do not know `masqAll`.
 const NETWORKS: [&str; 6] = ["web", "iptables", "checked", "same", "direct", "ptp"];
 
-/// With ptp, containers see each other's addresses at published ports. With the reference plugins, they see that of the gateway.
+/// With ptp, containers see each other's addresses at published ports. With the reference plugins, they see that of the
+/// gateway.
 const ACCEPTED: &str = "ptp: Y to port at ";
 
 #[test]

@@ -1,4 +1,5 @@
-//! A rule of iptables. Only what our rules and those of the reference plugins contain is understood; the rest is kept as text.
+//! A rule of iptables. Only what our rules and those of the reference plugins contain is understood; the rest is kept
+//! as text.
 
 mod text;
 

@@ -127,7 +127,8 @@ fn words(text: &str) -> Vec<Word<'_>> {
     words
 }
 
-/// The text before the next quotation mark, and its length with both marks. `\` is before marks that belong to the text.
+/// The text before the next quotation mark, and its length with both marks. `\` is before marks that belong to the
+/// text.
 fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     let (mut value, mut characters) = (String::new(), quoted.char_indices());
     while let Some((at, character)) = characters.next() {

@@ -3,8 +3,8 @@
 use super::*;
 
 impl Tables<'_> {
-    /// Makes changes as `iptables-restore` does: it refuses to use a chain that does not exist, and to delete a rule that does not
-    /// exist or a chain that rules jump to.
+    /// Makes changes as `iptables-restore` does: it refuses to use a chain that does not exist, and to delete a rule
+    /// that does not exist or a chain that rules jump to.
     pub(crate) fn apply(&mut self, changes: Vec<Change>) {
         for change in changes {
             let Self::Saved { chains, rules } = self else { unreachable!() };

@@ -1,5 +1,5 @@
-//! The way back to the host that has redirected a connection: the source of a container's answer is the ingress address that this
-//! host has for the container. So the container's own host needs to remember nothing about connections.
+//! The way back to the host that has redirected a connection: the source of a container's answer is the ingress address
+//! that this host has for the container. So the container's own host needs to remember nothing about connections.
 
 use std::collections::HashMap;
 

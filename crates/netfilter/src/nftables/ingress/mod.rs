@@ -1,6 +1,7 @@
 //! Ports that all hosts of an overlay publish.
 //!
-//! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)). ADD creates it.
+//! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)).
+//!   ADD creates it.
 //! - `hosts`: to which host the answers of containers go. ADD creates the rules, and `overlay-agent` writes the hosts.
 //! - `ports`: which containers have a port. `overlay-agent` creates these rules, and [`LOCAL_PORTS_BASE`].
 
@@ -30,7 +31,8 @@ pub(super) static BASE: Base = Base {
 /// The ports that have a container on this host.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
-/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to its own container.
+/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to
+/// its own container.
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],

@@ -1,10 +1,11 @@
 //! The ports that this host publishes for the containers of all hosts.
 //!
-//! Each port has a chain with one rule for each family. It lists the containers, and a hash of the client's address and port selects one.
-//! That is the same for all packets of a connection, so they reach the same container even if `conntrack --flush` has deleted the kernel's
-//! list of connections.
+//! Each port has a chain with one rule for each family. It lists the containers, and a hash of the client's address and
+//! port selects one. That is the same for all packets of a connection, so they reach the same container even if
+//! `conntrack --flush` has deleted the kernel's list of connections.
 //!
-//! `overlay-agent` writes these rules, and an upgrade of the tables leaves them alone: they follow from what the agent knows.
+//! `overlay-agent` writes these rules, and an upgrade of the tables leaves them alone: they follow from what the agent
+//! knows.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -133,8 +134,8 @@ fn is_remote(element: &Element) -> bool {
     (if is_v6 { v6() } else { v4() }).is_some_and(is_ingress_address)
 }
 
-/// Publishes exactly these ports. `earlier` are those of the last call; their rules are written again only if some are missing.
-/// Returns the ports whose rules were written or deleted.
+/// Publishes exactly these ports. `earlier` are those of the last call; their rules are written again only if some are
+/// missing. Returns the ports whose rules were written or deleted.
 pub(crate) fn set(
     nft: &mut Nft,
     earlier: &IngressPorts,

@@ -142,7 +142,8 @@ impl PodmanNetwork {
     }
 }
 
-/// The metric of routes, as in podman's own networks. A container may have both, and uses the one with the lower metric.
+/// The metric of routes, as in podman's own networks. A container may have both, and uses the one with the lower
+/// metric.
 fn default_metric(driver: Driver) -> u32 {
     if driver == Driver::Macvlan { MACVLAN_METRIC } else { METRIC }
 }

@@ -1,5 +1,5 @@
-//! A neighbour is a program or a setting of the host. Each test asks the same questions on a host without and with it, and asks for
-//! the neighbour's own function before, with and after our containers.
+//! A neighbour is a program or a setting of the host. Each test asks the same questions on a host without and with it,
+//! and asks for the neighbour's own function before, with and after our containers.
 
 mod docker_rules;
 mod final_reject;
@@ -120,8 +120,8 @@ fn observe<N: Neighbour>() -> (Answers, Vec<String>) {
 /// What a firewall is there for: it keeps away machines that have a route to the containers.
 const DIRECT_ACCESS: &str = ": outside to X";
 
-/// Checks that the neighbour changes no answer, and that nothing else is wrong. `accepted` are parts of differences that the neighbour
-/// is there for.
+/// Checks that the neighbour changes no answer, and that nothing else is wrong. `accepted` are parts of differences
+/// that the neighbour is there for.
 #[track_caller]
 fn assert_good_neighbours<N: Neighbour>(accepted: &[&str]) {
     let (expected, (answers, mut problems)) = thread::scope(|scope| {

@@ -65,7 +65,8 @@ impl Service {
         SocketAddr::new(self.fabric.host(host).address(family, 0), PORT)
     }
 
-    /// Waits until connections from outside to a host reach exactly these containers, and these see the address of the client.
+    /// Waits until connections from outside to a host reach exactly these containers, and these see the address of the
+    /// client.
     #[track_caller]
     pub(super) fn assert_answers(&self, host: usize, family: Family, udp: bool, names: &[&str]) {
         let client: IpAddr = self.fabric.cluster.outside_address(family);

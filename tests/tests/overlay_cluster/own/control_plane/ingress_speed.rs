@@ -68,7 +68,8 @@ fn connections_and_throughput() {
     drop(server);
     compare("upload in Gbit/s", targets, |target| throughput(client, &container.sandbox, target, ""));
     compare("download in Gbit/s", targets, |target| throughput(client, &container.sandbox, target, "--reverse"));
-    // The client uses its ports for both hosts. If the container has one in TIME_WAIT, that connection can take a second.
+    // The client uses its ports for both hosts. If the container has one in TIME_WAIT, that connection can take a
+    // second.
     container.sandbox.set_sysctl("net/ipv4/tcp_max_tw_buckets", "0");
     let listener = container.sandbox.enter(|| TcpListener::bind("0.0.0.0:80")).expect("a free port");
     // It ends with this process.

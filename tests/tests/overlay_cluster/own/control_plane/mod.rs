@@ -48,8 +48,8 @@ trait ControlPlane {
     const NAME: &'static str;
     /// The network's configuration, the same on all hosts.
     const CONF: &'static str;
-    /// Whether a container can move before all hosts have forgotten its old place. FRR then deletes its new neighbour entry, which
-    /// `cnm repair` restores ([FRR #21472](https://github.com/FRRouting/frr/issues/21472)).
+    /// Whether a container can move before all hosts have forgotten its old place. FRR then deletes its new neighbour
+    /// entry, which `cnm repair` restores ([FRR #21472](https://github.com/FRRouting/frr/issues/21472)).
     const MOVES_AT_ONCE: bool;
 
     /// Starts it on all hosts.
@@ -113,8 +113,8 @@ impl<P: ControlPlane> Fabric<P> {
         Container::new(self.host(host).attach(&self.conf, name))
     }
 
-    /// Attaches a container on each host, and waits until all hosts know all of them. Each host needs a second for its first container,
-    /// so all do it at the same time.
+    /// Attaches a container on each host, and waits until all hosts know all of them. Each host needs a second for its
+    /// first container, so all do it at the same time.
     #[track_caller]
     fn attach_everywhere(&self) -> Vec<Container> {
         let hosts: Vec<usize> = self.cluster.hosts().map(Node::number).collect();

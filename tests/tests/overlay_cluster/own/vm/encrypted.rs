@@ -62,8 +62,8 @@ fn assert_port_on_every_host(cluster: &Cluster, container: &Sandbox, result: &Ad
     cluster.host(2).del(&ports, container).succeeds_silently();
 }
 
-/// Only other hosts may send packets through a host into the tunnels, not machines in its LAN: the receiver would take forged packets for those
-/// of the host.
+/// Only other hosts may send packets through a host into the tunnels, not machines in its LAN: the receiver would take
+/// forged packets for those of the host.
 #[track_caller]
 fn assert_tunnels_are_closed(host: &Node, target: &str) {
     let forwards =

@@ -53,7 +53,8 @@ impl PrivateHost {
         self.host.attach(&shop(), "web")
     }
 
-    /// Checks that a container of this host reaches an address. Hosts try direct connections for half a minute before they use a relay.
+    /// Checks that a container of this host reaches an address. Hosts try direct connections for half a minute before
+    /// they use a relay.
     #[track_caller]
     fn assert_connects(&self, container: &Sandbox, address: IpAddr) {
         let cnm = self.host.plugins().program("cnm");
@@ -77,7 +78,8 @@ fn set_nat(router: &Node, masquerade: &str) {
     router.run("nft -f /run/nat.nft");
 }
 
-/// Lets a router send all packets to its own address to the host behind it, like the public address of a machine in a cloud.
+/// Lets a router send all packets to its own address to the host behind it, like the public address of a machine in a
+/// cloud.
 #[track_caller]
 fn set_public_address(router: &Node) {
     let rules = format!(
@@ -109,8 +111,8 @@ fn a_machine_in_a_cloud_is_the_seed_of_hosts_behind_nat() {
     }
 }
 
-/// Two hosts have the same address behind different NATs. If the NATs choose random ports, the hosts reach each other only through a
-/// public one.
+/// Two hosts have the same address behind different NATs. If the NATs choose random ports, the hosts reach each other
+/// only through a public one.
 #[test]
 fn two_hosts_behind_different_nats_reach_each_other_and_a_public_host() {
     require_features(&[Feature::WireGuard]);
@@ -141,8 +143,8 @@ fn two_hosts_behind_different_nats_reach_each_other_and_a_public_host() {
     }
 }
 
-/// They reach the public address of their seed through NAT, but each other directly. The port of WireGuard is closed, because the
-/// released version did not need it.
+/// They reach the public address of their seed through NAT, but each other directly. The port of WireGuard is closed,
+/// because the released version did not need it.
 #[test]
 fn hosts_of_one_cloud_need_no_wireguard_for_networks_without_encryption() {
     require_features(&[Feature::WireGuard]);

@@ -21,7 +21,8 @@ impl Random {
     }
 }
 
-/// Joins, deletions, kills, partitions, changes of addresses, and upgrades. Set `OVERLAY_SEED` to the seed of another sequence.
+/// Joins, deletions, kills, partitions, changes of addresses, and upgrades. Set `OVERLAY_SEED` to the seed of another
+/// sequence.
 #[test]
 fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
@@ -98,8 +99,8 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     cluster.heal();
     // The other agents go on, so that they must correct their tables themselves.
     stopped.iter().for_each(|number| agents.restart_with(cluster.host(*number), versions[number]));
-    // An agent that did not run may have entries for the earlier address of a host. It keeps them for a minute, because the host may only be
-    // unable to reach a seed.
+    // An agent that did not run may have entries for the earlier address of a host. It keeps them for a minute, because
+    // the host may only be unable to reach a seed.
     #[expect(clippy::disallowed_methods, reason = "nothing shows when the minute is over")]
     std::thread::sleep(Duration::from_secs(60));
     let network = Overlay::new("shop", 94).with("bridge", "ov94");

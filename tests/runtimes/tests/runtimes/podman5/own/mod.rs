@@ -14,7 +14,8 @@ use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, Root, Sandbox, Snapshot};
 use serde_json::Value;
 
-/// Prepares podman with a network of the driver `cnm-bridge`. The snapshot is taken after a first container was removed.
+/// Prepares podman with a network of the driver `cnm-bridge`. The snapshot is taken after a first container was
+/// removed.
 fn with_bridge(options: &str) -> (Podman, Sandbox, Snapshot) {
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
     let outside = podman.outside();

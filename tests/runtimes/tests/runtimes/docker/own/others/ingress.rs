@@ -10,7 +10,8 @@ use cnm_tests::{Host, Root, Running, Sandbox, eventually};
 use super::super::CREATE;
 use crate::overlay::{assert_every_host_publishes, start_agent};
 
-/// Checks that the first host and its container reach all containers by its port, and that its UDP port leads to its own container.
+/// Checks that the first host and its container reach all containers by its port, and that its UDP port leads to its
+/// own container.
 #[track_caller]
 fn assert_first_host_answers(cluster: &Cluster, containers: &[(&str, Sandbox)]) {
     let _servers: Vec<_> = containers.iter().map(|(name, sandbox)| NamedServer::start(sandbox, 80, name)).collect();
