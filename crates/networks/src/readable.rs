@@ -27,7 +27,7 @@ const FIRST_KEYS: [&str; 19] = [
     "Subnet",
 ];
 
-/// JSON for people: objects begin with [`FIRST_KEYS`], and the others are sorted.
+/// JSON for people: objects begin with the keys that name them, and the others are sorted.
 pub struct Readable<'a>(pub &'a Value);
 
 impl Serialize for Readable<'_> {

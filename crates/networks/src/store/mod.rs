@@ -77,7 +77,7 @@ pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
     find(runtime, &networks, argument).map_or_else(|| argument.to_owned(), |network| network.name.clone())
 }
 
-/// Like [`network_name`], for a network that must have a file or a container.
+/// The name of the network with this name or id, which must have a file or a container.
 ///
 /// # Errors
 /// Code 7, with the most similar name.
