@@ -132,6 +132,8 @@ fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
         let units = systemd.run("systemctl list-units --plain --no-legend --state=running cnm-resolver-* cni-dhcp-*");
         assert_eq!(units.lines().count(), 2, "{units}");
     }
+    // Its DHCP server must end before the host.
+    drop(users);
 }
 
 #[test]

@@ -79,6 +79,8 @@ fn tables_are_exact_after_any_changes_and_failures() {
             }
             8 => {
                 agents.restart(node);
+                // The next step may be an ADD that needs it.
+                let _ = agents.status(node);
                 killed.remove(&host);
             }
             _ => {
