@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{counts, names, published, report};
+use cnm_benches::{commands, counts, names, published, report};
 
 const USAGE: &str = "\
 usage: bench [--ours DIR] [--reference DIR] [--minimum FILE] [--json FILE] [--endpoints N] [--only TEXT]
@@ -99,6 +99,9 @@ fn main() -> Result<()> {
         let rows = names::run(&options.paths).context(names::CASE)?;
         print!("{}", report::table(&rows));
         results.rows.extend(rows);
+    }
+    if let Some(directory) = options.paths.ours.as_ref().filter(|_| wanted(commands::CASE)) {
+        print!("{}", commands::run(directory).context(commands::CASE)?);
     }
     if wanted("counts") {
         results.counts = counts::count_all(&options.paths)?;

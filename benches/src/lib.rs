@@ -5,6 +5,7 @@
 
 pub mod candidate;
 pub mod cases;
+pub mod commands;
 pub mod counts;
 pub mod host;
 pub mod instructions;

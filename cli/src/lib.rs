@@ -13,7 +13,7 @@ mod template;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use arguments::{Command, NetworkCommand, SandboxCommand};
+use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
 use cni::{Code, Error, Version};
 use commands::{connect, install, network, overlay, prune, repair, sandbox, status, upgrade};
 use docker_driver::Containers;
@@ -78,6 +78,10 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
 
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
     rootless::enter_namespaces(runtime, &command)?;
+    if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
+        // Signals end it. The next start repairs what was interrupted.
+        return require_root().and_then(|()| repair::watch(runtime, arguments));
+    }
     if command.is_change() {
         prepare_change()?;
     }
@@ -86,11 +90,13 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Create(arguments) => network::create(runtime, arguments),
         NetworkCommand::Rm(arguments) => {
             wait_for_deleted_sandboxes(runtime)?;
-            Ok(network::remove(runtime, &arguments))
+            visit_all(runtime, |runtime| network::remove(runtime, &arguments))
         }
         NetworkCommand::Ls(arguments) => network::list(runtime, &arguments, style),
         NetworkCommand::Inspect(arguments) => network::inspect(runtime, &arguments, style),
-        NetworkCommand::Graph(arguments) => commands::graph::graph(runtime, &arguments, style),
+        NetworkCommand::Graph(arguments) => {
+            visit_all(runtime, |runtime| commands::graph::graph(runtime, &arguments, style))
+        }
         NetworkCommand::Exists { network } => network::exists(runtime, &network),
         NetworkCommand::Connect(arguments) => connect::connect(runtime, arguments, style),
         NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, arguments, false, style),
@@ -108,9 +114,9 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             // Before signals are blocked, so that Ctrl-C works while it asks.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;
-            prune::prune(runtime, arguments, &unused, style)
+            visit_all(runtime, |runtime| prune::prune(runtime, arguments, &unused, style))
         }
-        NetworkCommand::Repair(arguments) => repair::repair(runtime, &arguments, style),
+        NetworkCommand::Repair(arguments) => visit_all(runtime, |runtime| repair::repair(runtime, &arguments, style)),
         NetworkCommand::Update { .. } => {
             Err(Error::config("a network cannot be changed by a command").with_details(format!(
                 "edit its file in {}; containers that are already connected keep their settings",
@@ -120,6 +126,14 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Reload { .. } => Err(Error::config("there is no command reload")
             .with_details("`cnm repair` restores the firewall rules of all containers, and everything else")),
     }
+}
+
+/// Runs a command that may visit every network and container: it keeps the plugins' processes and the kernel's lists,
+/// and shows its progress.
+fn visit_all<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
+    linux::cache_lists();
+    let _progress = system::progress::show();
+    command(&runtime.batched())
 }
 
 /// Checks that the user is root, and blocks signals: Ctrl-C ends only the running plugin. `cnm` then undoes what was

@@ -51,6 +51,7 @@ mod snapshot;
 mod sysctl;
 mod traffic;
 mod vxlan;
+mod watcher;
 
 pub use call::{Call, RunningCall};
 pub use capture::{Capture, Frame};
@@ -76,3 +77,4 @@ pub use sandbox::Sandbox;
 pub use snapshot::Snapshot;
 pub use traffic::{EchoServer, Pings};
 pub use vxlan::{Checksum, VxlanPacket};
+pub use watcher::Watcher;

@@ -60,6 +60,9 @@ pub(crate) struct RepairArguments {
     /// that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,
+    /// Keep running, and repair at once what other programs delete on the host. cnm-repair.service runs this
+    #[arg(long, conflicts_with_all = ["dry_run", "ingress"])]
+    pub(crate) watch: bool,
 }
 
 /// The arguments of `install`.

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::cache::{Attachment, NetnsState, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container;
-use libcni::plugin_chain::{PluginChain, network_of};
+use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
 use linux::Linux;
+use networks::host_ports::mapping_field;
 use networks::ingress::has_ingress;
 use networks::properties::driver;
 use networks::store::{self, docker::DOCKERS_PORTS};
 use serde_json::{Value, json};
 use system::process::is_root;
+use system::progress;
 
 use crate::arguments::GraphArguments;
 use crate::graph::{Container, Network, svg, text};
@@ -35,7 +37,9 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     }
     if names.is_empty() {
         let custom = configurations.iter().filter(|network| !network.is_built_in()).map(|network| network.name.clone());
-        names.extend(custom.chain(attachments.iter().map(|attachment| attachment.network.clone())));
+        names.extend(custom);
+        let visible = attachments.iter().filter(|attachment| !attachment.is_loopback());
+        names.extend(visible.map(|attachment| attachment.network.clone()));
         if let Some(host) = &mut host {
             names.extend(lifecycle::networks_with_links(host)?);
         }
@@ -43,10 +47,10 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
 
     let ports = ports_of_all_hosts(&configurations);
     let mut networks = Vec::new();
-    for name in names {
+    for name in progress::count("network", names) {
         let mut network = Network::default();
         let mut has_differences = false;
-        for attachment in attached_to(&attachments, &name) {
+        for attachment in progress::count("container", attached_to(&attachments, &name).collect::<Vec<_>>()) {
             let container = describe_container(runtime, attachment);
             has_differences |= !container.problems.is_empty() && attachment.netns_state() != NetnsState::Deleted;
             network.containers.push(container);
@@ -115,13 +119,14 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mappings =
         ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
     let describe = |mapping: &Value| {
-        let (host, container) = (&mapping["hostPort"], &mapping["containerPort"]);
-        let address = match mapping["hostIP"].as_str().unwrap_or_default() {
+        let (host, container) = (mapping_field(mapping, "hostPort"), mapping_field(mapping, "containerPort"));
+        let address = match mapping_field(mapping, "hostIP").as_str().unwrap_or_default() {
             "" | "0.0.0.0" | "::" => String::new(),
             v6 if v6.contains(':') => format!("[{v6}]:"),
             v4 => format!("{v4}:"),
         };
-        format!("{address}{host}→{container}/{}", mapping["protocol"].as_str().unwrap_or("tcp"))
+        let protocol = mapping_field(mapping, "protocol").as_str().filter(|protocol| !protocol.is_empty());
+        format!("{address}{host}→{container}/{}", protocol.unwrap_or("tcp").to_ascii_lowercase())
     };
     mappings.flatten().map(describe).collect()
 }
@@ -135,12 +140,8 @@ fn problems(runtime: &Runtime, attachment: &Attachment) -> Vec<String> {
     if !is_root() {
         return Vec::new();
     }
-    let differences = network_of(runtime, attachment)
-        .and_then(|network| PluginChain::new(runtime, &network, attachment)?.differences());
-    match differences {
-        Ok(differences) => differences.iter().flatten().map(ToString::to_string).collect(),
-        // Before CNI 0.4.0 there is no CHECK.
-        Err(error) if error.code == Code::IncompatibleVersion => Vec::new(),
+    match repair(runtime, attachment, RepairMode::DryRun) {
+        Ok(report) => report.differences.iter().map(ToString::to_string).collect(),
         Err(error) => vec![error.to_string()],
     }
 }

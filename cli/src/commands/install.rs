@@ -10,10 +10,11 @@ use libcni::runtime::{Runtime, own_plugins};
 use networks::privileges::require_root;
 use networks::store::podman::DRIVERS;
 use serde_json::json;
+use system::daemon::has_systemd;
 use system::file::{self, Access, Durability, is_same_file};
 use system::process::{Call, run};
 
-use super::upgrade::upgrade;
+use super::upgrade::{REPAIR_UNIT, systemctl, upgrade};
 use crate::arguments::InstallArguments;
 use crate::output::Output;
 
@@ -51,6 +52,8 @@ pub(crate) fn install(
         }
     }
 
+    // Only at the first installation: the administrator may disable it.
+    let is_watcher_new = !unit_dir.join(REPAIR_UNIT).exists();
     let mut unit_files = Vec::new();
     for (name, text) in units {
         let path = unit_dir.join(name);
@@ -76,12 +79,30 @@ pub(crate) fn install(
         }),
     );
     if root.is_none() {
-        let path = format!("{}:{}", plugin_dir.display(), runtime.path);
-        let upgraded = upgrade(&Runtime { path, ..runtime.clone() })?;
+        let mut runtime = runtime.clone();
+        runtime.path.insert_str(0, &format!("{}:", plugin_dir.display()));
+        let upgraded = upgrade(&runtime)?;
         output.text.push_str(&upgraded.text);
         output.json["upgrade"] = upgraded.json;
+        if is_watcher_new {
+            output.text.push_str(&enable_watcher());
+        }
     }
     Ok(output)
+}
+
+/// Enables `cnm repair --watch`, and returns a line about it.
+fn enable_watcher() -> String {
+    if !has_systemd() {
+        return "systemd is not running: let the init system run `cnm repair --watch`\n".into();
+    }
+    match systemctl(&["enable", "--now", REPAIR_UNIT]) {
+        Ok(_) => format!("enabled {REPAIR_UNIT}\n"),
+        Err(error) => {
+            eprintln!("warning: {REPAIR_UNIT} is not enabled: {error}");
+            String::new()
+        }
+    }
 }
 
 /// The binary with all plugins, and their names.

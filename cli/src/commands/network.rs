@@ -12,6 +12,7 @@ use networks::readable::Readable;
 use networks::remove::{check_removable, remove_network};
 use networks::store::{self, podman::is_here};
 use serde_json::{Value, json};
+use system::progress;
 
 use crate::arguments::{CreateArguments, InspectArguments, ListArguments, RemoveArguments};
 use crate::filter::is_selected;
@@ -26,21 +27,25 @@ pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Ou
 }
 
 /// `cnm network rm NETWORK…`: prints the arguments, like Docker. After a failure it continues with the next network.
-pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Output {
+pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<Output, Error> {
+    let mut networks = store::networks(runtime)?;
     let (mut removed, mut errors) = (Vec::new(), Vec::new());
-    for argument in &arguments.networks {
-        let network = match store::network(runtime, argument) {
+    for argument in progress::count("network", &arguments.networks) {
+        let network = match store::network_among(runtime, &networks, argument) {
             // Like Docker: with --force, a missing network is no error.
             Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
             network => network,
         };
-        match network.and_then(|network| remove_one(runtime, &network, arguments.force)) {
-            Ok(()) => removed.push(argument),
+        match network.and_then(|network| remove_one(runtime, &network, arguments.force).map(|()| network)) {
+            Ok(network) => {
+                networks.retain(|other| other.file != network.file);
+                removed.push(argument);
+            }
             Err(error) => errors.push(error),
         }
     }
     let text = removed.iter().map(|name| format!("{name}\n")).collect();
-    Output { text, json: json!(removed), errors }
+    Ok(Output { text, json: json!(removed), errors })
 }
 
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result<(), Error> {

@@ -4,6 +4,7 @@ use cni::{Code, Error};
 use docker_driver::Containers;
 use libcni::cache::Attachment;
 use libcni::container;
+use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use networks::repair::{self, Outcome, advice};
 use networks::store;
@@ -18,18 +19,36 @@ use crate::output::{Output, Style, escape_control_characters};
 /// # Errors
 /// If an attachment cannot be repaired. The others are repaired nevertheless, and the text lists all of them.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
-    let RepairArguments { ref network, dry_run, ingress } = *arguments;
-    let network = match network {
-        Some(argument) => Some(store::used_network_name(runtime, argument, &runtime.attachments()?)?),
-        None => None,
-    };
-    if ingress {
+    let network = network_name(runtime, arguments)?;
+    if arguments.ingress {
         repair::join_ingress_networks(runtime, network.as_deref())?;
         return Ok(Output::new(String::new(), json!([])));
     }
 
+    let mode = if arguments.dry_run { RepairMode::DryRun } else { RepairMode::Differences };
+    repair_containers(runtime, network.as_deref(), mode, style)
+}
+
+/// `cnm repair --watch`. Returns only if it fails.
+pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Output, Error> {
+    match networks::watch::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
+}
+
+fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option<String>, Error> {
+    let Some(argument) = &arguments.network else { return Ok(None) };
+    store::used_network_name(runtime, argument, &runtime.attachments()?).map(Some)
+}
+
+/// Repairs the containers of one network, or of all.
+pub(super) fn repair_containers(
+    runtime: &Runtime,
+    network: Option<&str>,
+    mode: RepairMode,
+    style: Style,
+) -> Result<Output, Error> {
+    let dry_run = mode == RepairMode::DryRun;
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
-    let outcomes = repair::repair(runtime, network.as_deref(), dry_run)?;
+    let outcomes = repair::repair(runtime, network, mode)?;
 
     let failed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
     if failed > 0 {
@@ -52,13 +71,15 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
                 intact += 1;
                 continue;
             }
-            Outcome::NotChecked => ("not checked", vec!["the network has disableCheck".to_owned()]),
+            Outcome::NotChecked(reason) => ("not checked", vec![reason.clone()]),
             Outcome::Disconnected => ("disconnected meanwhile", Vec::new()),
             Outcome::Repaired(differences) => {
                 let state = if dry_run { "would be repaired" } else { "repaired" };
                 (state, differences.iter().map(ToString::to_string).collect())
             }
-            Outcome::Failed(error) => ("cannot be repaired", vec![error.to_string(), advice(attachment)]),
+            Outcome::Failed(errors) => {
+                ("cannot be repaired", errors.iter().map(ToString::to_string).chain([advice(attachment)]).collect())
+            }
         };
         let Attachment { network, ifname, .. } = attachment;
         let name = escape_control_characters(container::name_or_sandbox(attachment));
@@ -76,10 +97,10 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
 fn to_json(attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {
     let (state, differences) = match outcome {
         Outcome::Intact => ("intact", [].as_slice()),
-        Outcome::NotChecked => ("notChecked", [].as_slice()),
+        Outcome::NotChecked(_) => ("notChecked", [].as_slice()),
         Outcome::Disconnected => ("disconnected", [].as_slice()),
         Outcome::Repaired(differences) => (if dry_run { "different" } else { "repaired" }, differences.as_slice()),
-        Outcome::Failed(error) => ("failed", std::slice::from_ref(error)),
+        Outcome::Failed(errors) => ("failed", errors.as_slice()),
     };
     let mut json = endpoint_json(attachment);
     json["state"] = state.into();

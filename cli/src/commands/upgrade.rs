@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cni::Error;
+use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use serde_json::json;
 use system::daemon::{UPGRADE_INTERVAL, has_systemd};
@@ -14,10 +15,11 @@ use system::programs;
 use system::running::{self, RunningProcess, Signal};
 use system::upgrade::Relaunch;
 
-use super::repair::repair;
-use crate::arguments::RepairArguments;
+use super::repair::repair_containers;
 use crate::output::{Output, Style};
 
+/// The unit that runs `cnm repair --watch`.
+pub(super) const REPAIR_UNIT: &str = "cnm-repair.service";
 /// How long a daemon may need to execute its new binary, or a supervisor to start it again.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a resolver may need to take over from the previous one.
@@ -28,8 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
 pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
     if has_systemd() {
-        // The agent's unit may have changed, and a process gets its settings only when it starts.
-        let reloaded = systemctl(&["daemon-reload"]).and_then(|_| try_restart("overlay-agent.service"));
+        // Units may have changed, and a process gets its settings only when it starts.
+        let reloaded = systemctl(&["daemon-reload"])
+            .and_then(|_| ["overlay-agent.service", REPAIR_UNIT].into_iter().try_for_each(try_restart));
         reloaded.unwrap_or_else(|error| eprintln!("warning: {error}"));
     }
 
@@ -48,7 +51,7 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
-    match repair(runtime, &RepairArguments::default(), Style::PLAIN) {
+    match repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN) {
         Ok(repaired) => {
             text.push_str(&repaired.text);
             json["repaired"] = repaired.json;
@@ -58,7 +61,7 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
     Ok(Output::new(text, json))
 }
 
-fn systemctl(arguments: &[&str]) -> io::Result<String> {
+pub(super) fn systemctl(arguments: &[&str]) -> io::Result<String> {
     programs::find("systemctl", "systemd")
         .and_then(|path| programs::run(&path, arguments, ""))
         .map_err(io::Error::other)

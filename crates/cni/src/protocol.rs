@@ -27,6 +27,10 @@ pub const MAX_INPUT: usize = 8 << 20;
 /// succeed. Runtimes do not send it.
 pub const ALL_PROBLEMS: &str = "cnm.dev/all-problems";
 
+/// The key with which `cnm repair --watch` limits CHECK and REPAIR to the host: a container may change its own
+/// interfaces and routes. Runtimes do not send it.
+pub const HOST_ONLY: &str = "cnm.dev/host-only";
+
 /// What the plugin's process prints, and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {

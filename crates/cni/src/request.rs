@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use crate::address::parse_ip_or_cidr;
 use crate::json::{Json, Node};
-use crate::protocol::ALL_PROBLEMS;
+use crate::protocol::{ALL_PROBLEMS, HOST_ONLY};
 use crate::{AddResult, Attachment, CniArgs, Code, Command, Dns, Error, Request};
 
 impl Request {
@@ -150,6 +150,12 @@ impl Request {
     #[must_use]
     pub fn asks_for_all_problems(&self) -> bool {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()
+    }
+
+    /// Whether CHECK and REPAIR ignore the inside of the sandbox ([`HOST_ONLY`]).
+    #[must_use]
+    pub fn is_host_only(&self) -> bool {
+        self.conf().flag(HOST_ONLY).unwrap_or_default()
     }
 
     /// The attachments that GC must keep. The list is empty if the key is missing.

@@ -189,11 +189,11 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
     }
 
     fn check(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
-        lifecycle::check_chained(&self.0, call.kernel, call.owner, prev_result.clone())
+        lifecycle::check_chained(&self.0, call.kernel, call.owner, prev_result.clone(), lifecycle::Scope::All)
     }
 
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
-        lifecycle::repair_chained(&self.0, call.kernel, call.owner, prev_result.clone())
+        lifecycle::repair_chained(&self.0, call.kernel, call.owner, prev_result.clone(), lifecycle::Scope::All)
     }
 
     fn gc(&self, call: Call<'_>, valid: &[Attachment]) -> Result<(), Error> {

@@ -141,6 +141,11 @@ impl Attachment {
         }
     }
 
+    /// Whether it is the `lo` of a pod, which containerd attaches to a network of its own.
+    pub fn is_loopback(&self) -> bool {
+        self.network == "cni-loopback"
+    }
+
     /// The IP addresses in the result.
     pub fn addresses(&self) -> Vec<&str> {
         let Some(result) = &self.result else { return Vec::new() };
@@ -204,11 +209,29 @@ impl Cache {
     /// # Errors
     /// Code 5 if a directory cannot be read.
     pub fn read(&self) -> Result<CacheContent, Error> {
+        self.read_files("")
+    }
+
+    /// Reads the attachments to one network.
+    ///
+    /// # Errors
+    /// Code 5 if a directory cannot be read.
+    pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
+        let mut content = self.read_files(&format!("{network}-"))?;
+        content.attachments.retain(|attachment| attachment.network == network);
+        Ok(content)
+    }
+
+    /// Reads the files whose names begin with `prefix`.
+    fn read_files(&self, prefix: &str) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
         for directory in self.all_results() {
-            let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
+            let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
             match list() {
-                Ok(listed) => files.extend(listed),
+                Ok(mut names) => {
+                    names.retain(|name| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+                    files.extend(names.iter().map(|name| directory.join(name)));
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(io_error(&format!("cannot read {}", directory.display()), &error)),
             }
@@ -254,6 +277,17 @@ impl Cache {
     /// Whether an attachment is still saved.
     pub fn contains(&self, attachment: &Attachment) -> bool {
         self.all_results().iter().any(|directory| directory.join(file_name(attachment)).exists())
+    }
+
+    /// Deletes the empty files that a power failure has left. A new one may be a file that libcni is writing. Ignores
+    /// errors: they cause only warnings.
+    pub fn remove_empty_files(&self) {
+        let is_old = |time: SystemTime| time.elapsed().map_or(true, |age| age.as_secs() >= 60);
+        for (path, _) in self.read().unwrap_or_default().invalid_files {
+            if fs::metadata(&path).is_ok_and(|file| file.len() == 0 && file.modified().is_ok_and(is_old)) {
+                let _ = file::remove(&path);
+            }
+        }
     }
 
     /// Deletes the file of an attachment, if it exists.

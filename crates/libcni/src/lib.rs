@@ -3,11 +3,13 @@
 //!
 //! This crate knows no command line, and not how podman and Docker store their networks.
 
+mod batch;
 pub mod cache;
 pub mod configuration;
 pub mod container;
 pub mod id;
 pub mod metadata;
 pub mod plugin_chain;
+pub mod repair;
 pub mod runtime;
 pub mod sandbox;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use cni::json::{Json, Node};
-use cni::{AddResult, Code, Command, Error, REPAIR, Version};
+use cni::{AddResult, Code, Command, Error, Version};
 use linux::named_netns;
 use serde_json::{Value, json};
 
@@ -42,6 +42,16 @@ impl<'a> PluginChain<'a> {
     }
 
     fn call(&self, command: &str, plugin: &Plugin, prev_result: Option<&Object>) -> Result<Vec<u8>, Error> {
+        self.send(command, plugin, &self.request(plugin, prev_result))
+    }
+
+    /// Calls a plugin with a configuration from [`PluginChain::request`].
+    pub(crate) fn send(&self, command: &str, plugin: &Plugin, request: &Value) -> Result<Vec<u8>, Error> {
+        self.runtime.call(command, plugin, request, &self.variables)
+    }
+
+    /// The configuration for a plugin's stdin.
+    pub(crate) fn request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = plugin.request(self.network);
         if let Some(result) = prev_result {
             request["prevResult"] = json!(result);
@@ -51,7 +61,7 @@ impl<'a> PluginChain<'a> {
         if !runtime_config.is_empty() {
             request["runtimeConfig"] = Value::Object(runtime_config);
         }
-        self.runtime.call(command, plugin, &request, &self.variables)
+        request
     }
 
     /// Calls ADD of all plugins and returns the last result. If one fails, calls DEL of those that were called.
@@ -89,9 +99,16 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// The first error of a plugin. Code 1 if the CNI version of the network does not have CHECK.
     pub fn check(&self) -> Result<bool, Error> {
-        if !self.allows_check()? {
+        let (name, version) = (&self.network.name, self.version);
+        if version < Version::V0_4_0 {
+            let msg = format!("network {name} cannot be checked: CHECK needs cniVersion 0.4.0, it has {version}");
+            return Err(Error::new(Code::IncompatibleVersion, msg)
+                .with_details("change cniVersion in its configuration, and connect the sandbox again"));
+        }
+        if self.network.disable_check {
             return Ok(false);
         }
+
         let result = self.saved_result();
         for plugin in &self.network.plugins {
             self.call(Command::Check.as_str(), plugin, result.as_ref())?;
@@ -99,75 +116,8 @@ impl<'a> PluginChain<'a> {
         Ok(true)
     }
 
-    /// Whether CHECK may be called: the network does not have `disableCheck`.
-    ///
-    /// # Errors
-    /// Code 1 if the CNI version of the network does not have CHECK.
-    fn allows_check(&self) -> Result<bool, Error> {
-        let (name, version) = (&self.network.name, self.version);
-        if version < Version::V0_4_0 {
-            let msg = format!("network {name} cannot be checked: CHECK needs cniVersion 0.4.0, it has {version}");
-            return Err(Error::new(Code::IncompatibleVersion, msg)
-                .with_details("change cniVersion in its configuration, and connect the sandbox again"));
-        }
-        Ok(!self.network.disable_check)
-    }
-
-    /// Calls CHECK of all plugins, and returns the first difference that each of them finds. `None` if the network has
-    /// `disableCheck`.
-    ///
-    /// # Errors
-    /// Code 1 if the CNI version of the network does not have CHECK.
-    pub fn differences(&self) -> Result<Option<Vec<Error>>, Error> {
-        if !self.allows_check()? {
-            return Ok(None);
-        }
-        let result = self.saved_result();
-        let check = |plugin| self.call(Command::Check.as_str(), plugin, result.as_ref()).err();
-        Ok(Some(self.network.plugins.iter().filter_map(check).collect()))
-    }
-
-    /// Calls REPAIR of all plugins, and returns the differences that their CHECK has found before. REPAIR changes only
-    /// what differs, and upgrades what an older version has created, which CHECK accepts. `None` if the network has
-    /// `disableCheck`.
-    ///
-    /// # Errors
-    /// The first difference that cannot be repaired, and why. Code 1 if the CNI version of the network does not have
-    /// CHECK.
-    pub fn repair(&self) -> Result<Option<Vec<Error>>, Error> {
-        if !self.allows_check()? {
-            return Ok(None);
-        }
-
-        let result = self.saved_result();
-        let mut differences = Vec::new();
-        for plugin in &self.network.plugins {
-            let check = || self.call(Command::Check.as_str(), plugin, result.as_ref());
-            let difference = check().err();
-            let repaired = self.call(REPAIR, plugin, result.as_ref());
-            match (difference, repaired) {
-                (Some(difference), Ok(_)) => {
-                    check()?;
-                    differences.push(difference);
-                }
-                (None, Ok(_)) => {}
-                (difference, Err(error)) => {
-                    // The error of plugins that do not know the command.
-                    let is_unknown = error.msg.contains(&format!("unknown CNI_COMMAND: {REPAIR}"));
-                    let details = format!("the plugin {} cannot repair", plugin.kind);
-                    match difference {
-                        Some(difference) if is_unknown => return Err(difference.with_details(details)),
-                        None if is_unknown => {}
-                        _ => return Err(error),
-                    }
-                }
-            }
-        }
-        Ok(Some(differences))
-    }
-
     /// The saved result, converted to the version of the configuration. `None` if that is not possible.
-    fn saved_result(&self) -> Option<Object> {
+    pub(crate) fn saved_result(&self) -> Option<Object> {
         let result = self.attachment.result.as_ref()?;
         if result.get("cniVersion").and_then(Value::as_str) == Some(self.version.as_str()) {
             return Some(result.clone());

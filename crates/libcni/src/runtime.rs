@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cni::{Code, Error};
+use cni::{Code, Command, Error};
 use model::LockMode;
 use plugin::delegate;
 use serde_json::Value;
 use system::lock::{self, lock_file};
 use system::process::{Call, Limits, is_root, run};
 
+use crate::batch::Batch;
 use crate::cache::{Attachment, Cache};
 use crate::configuration::Plugin;
 
@@ -34,6 +35,8 @@ pub struct Runtime {
     pub path: String,
     /// The saved results.
     pub cache: Cache,
+    /// See [`Runtime::batched`].
+    batch: Option<Arc<Mutex<Batch>>>,
 }
 
 /// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
@@ -57,7 +60,19 @@ impl Runtime {
             config_dir: variable("NETCONFPATH").unwrap_or_else(|| CONFIG_DIR.to_owned()).into(),
             path: variable("CNI_PATH").unwrap_or_else(default_path),
             cache: Cache::new(state_directory()),
+            batch: None,
         }
+    }
+
+    /// A copy for a command that visits many containers or networks. It keeps a process of each plugin of cnm until it
+    /// is dropped.
+    #[must_use]
+    pub fn batched(&self) -> Self {
+        Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
+    }
+
+    fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
+        Some(self.batch.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Finds the executable of a plugin.
@@ -98,13 +113,31 @@ impl Runtime {
             ("CNI_ARGS", &container.args),
             ("CNI_PATH", &self.path),
         ];
-        self.find(plugin)
-            .and_then(|program| delegate::execute(&program, &variables, request.to_string().as_bytes()))
-            .map_err(|error| error.context(format!("{} ({command})", plugin.kind)))
+        // ADD and DEL always have their own process, like those of other runtimes.
+        let is_batched = self.batch.is_some()
+            && ![Command::Add, Command::Del].map(Command::as_str).contains(&command)
+            && self.is_own_plugin(&plugin.kind);
+
+        let output = self.find(plugin).and_then(|program| {
+            let batch = self.batch().filter(|_| is_batched);
+            let output = batch.and_then(|mut batch| batch.call(&program, &variables, request));
+            output.unwrap_or_else(|| delegate::execute(&program, &variables, request.to_string().as_bytes()))
+        });
+        output.map_err(|error| error.context(format!("{} ({command})", plugin.kind)))
+    }
+
+    /// Whether the installed plugin of this type is one of cnm.
+    pub fn is_own_plugin(&self, kind: &str) -> bool {
+        self.keys_of(kind).is_some()
     }
 
     /// The configuration keys that a plugin supports, or `None` if it does not list them. The reference plugins do not.
     pub fn keys_of(&self, kind: &str) -> Option<Vec<String>> {
+        let Some(mut batch) = self.batch() else { return self.ask_for_keys(kind) };
+        batch.keys.entry(kind.to_owned()).or_insert_with(|| self.ask_for_keys(kind)).clone()
+    }
+
+    fn ask_for_keys(&self, kind: &str) -> Option<Vec<String>> {
         let program = delegate::find(&self.path, kind).ok()?;
         let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
         // With CNI variables, a plugin that does not know `--keys` would execute a command.
@@ -139,6 +172,16 @@ impl Runtime {
     /// If the files cannot be read.
     pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read()?;
+        warn_of_invalid_files(&content.invalid_files);
+        Ok(content.attachments)
+    }
+
+    /// The attachments to one network. Reads only their files.
+    ///
+    /// # Errors
+    /// If the files cannot be read.
+    pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
+        let content = self.cache.read_network(network)?;
         warn_of_invalid_files(&content.invalid_files);
         Ok(content.attachments)
     }

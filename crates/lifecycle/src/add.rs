@@ -15,7 +15,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// The cause. Nothing of this endpoint is left then, or the details say what could not be removed.
     pub fn add(&self, kernel: &mut dyn LockableKernel, owner: &Owner, sandbox: &str) -> Result<AddResult, Error> {
-        let Self { driver, ipam, request } = *self;
+        let Self { driver, ipam, request, .. } = *self;
         let endpoint = driver.endpoint(owner, kernel.random_mac());
         let network = driver.network();
         let mut state = CallState::default();

@@ -8,6 +8,7 @@ use model::{
     Adjustment, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource,
 };
 
+use crate::Scope;
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
 use crate::gc::owners_of;
@@ -107,9 +108,11 @@ pub fn check_chained<C: Chained>(
     kernel: &mut dyn Kernel,
     owner: &Owner,
     previous: AddResult,
+    scope: Scope,
 ) -> Result<(), Error> {
     let is_of_reference = on_host::is_of_reference(&previous);
-    let adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
+    let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
+    scope.limit(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
@@ -137,9 +140,11 @@ pub fn repair_chained<C: Chained>(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
     previous: AddResult,
+    scope: Scope,
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
-    let adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
+    let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
+    scope.limit(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     resources::repair_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)?;

@@ -10,7 +10,7 @@ use crate::errors::missing;
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
-use crate::{Verbs, upgrade};
+use crate::{Scope, Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Compares the attachment of `owner` with its description and with `previous`. `sandbox` is `CNI_NETNS`.
@@ -24,7 +24,7 @@ impl<D: Driver> Verbs<'_, D> {
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam, .. } = *self;
+        let Self { driver, ipam, scope, .. } = *self;
         if let Some(ipam) = ipam {
             ipam.check()?;
         }
@@ -32,6 +32,7 @@ impl<D: Driver> Verbs<'_, D> {
         let previous = &required_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
+        scope.limit(&mut endpoint.resources);
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
@@ -42,9 +43,9 @@ impl<D: Driver> Verbs<'_, D> {
         // The described and the real name of the link on the host, if the reference plugin has created it.
         let mut renamed = None;
         match &endpoint.link {
-            Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface)?,
+            Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
-                let port = on_host::check(session, owner, link, previous, interface)?;
+                let port = on_host::check(session, owner, link, previous, interface, scope)?;
                 rename_link(&mut endpoint.resources, &link.name, &port);
                 renamed = (port != link.name).then_some((&link.name, port));
             }
@@ -53,12 +54,13 @@ impl<D: Driver> Verbs<'_, D> {
         resources::check_all(session, &endpoint.resources)?;
         // The interface of the attachment may belong to another plugin of the list, for example to `bridge` after
         // `loopback`.
-        if endpoint.link.is_some() || D::ISOLATION == Isolation::Host {
+        if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
 
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
+        scope.limit(&mut join.endpoint);
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
         if let Some((name, port)) = &renamed {

@@ -5,20 +5,26 @@ use std::collections::HashSet;
 use cni::{Code, Error};
 use model::{Kernel, Link, Netns, Owner, SearchResult, network_group};
 
-/// The endpoints of all networks whose interface is in an existing network namespace. Their links say in the alias to
+/// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the alias to
 /// which endpoint they belong, from the moment when it has its addresses.
 ///
 /// # Errors
 /// When the kernel does not list all links.
-pub fn connected_endpoints(kernel: &mut dyn Kernel) -> Result<Vec<Owner>, Error> {
+pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
+    let group = network.map(network_group);
+    let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
     let mut links = kernel.links(Netns::Host, 0)?;
+    links.retain(is_selected);
+
     let (mut existing, mut in_sandboxes) = (HashSet::new(), Vec::new());
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // The kernel lists no links of a namespace that it is deleting, but still the other ends on the host.
         existing.insert(other.netns_id);
         // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a
         // container.
-        if Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name) {
+        if is_selected(&other.link)
+            && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)
+        {
             in_sandboxes.push(other.link.clone());
         }
         false
@@ -31,5 +37,5 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel) -> Result<Vec<Owner>, Error>
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing.contains(&netns)));
     links.append(&mut in_sandboxes);
     let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));
-    Ok(links.iter().filter_map(owner).collect())
+    Ok(links.iter().filter_map(owner).filter(|owner| network.is_none_or(|name| owner.network == name)).collect())
 }

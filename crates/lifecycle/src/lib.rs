@@ -10,6 +10,7 @@
 //! | `network` | what endpoints share, and when it is deleted |
 //! | `recorded` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | one module for each kind of resource: create and compare |
+//! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | the kernel during one call |
 //! | `upgrade` | networks of the releases 6580995 and 1d1cf5d |
 
@@ -31,6 +32,7 @@ mod recorded;
 mod repair;
 mod report;
 mod resources;
+mod scope;
 mod session;
 mod status;
 mod unused;
@@ -43,6 +45,7 @@ pub use connected::connected_endpoints;
 pub use errors::Failures;
 pub use ipam::Ipam;
 pub use resources::ip_forwarding::enable_forwarding;
+pub use scope::Scope;
 pub use status::{Problems, check_needs};
 pub use unused::{delete_unused_links, networks_with_links, unused_links};
 pub use verbs::Verbs;

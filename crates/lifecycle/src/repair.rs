@@ -15,7 +15,7 @@ use crate::errors::{DRIFT, after_cleanup};
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
 use crate::resources::{self, firewall, route};
 use crate::session::{CallState, Session};
-use crate::{Ipam, Verbs};
+use crate::{Ipam, Scope, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Restores the attachment of `owner`, and what its network shares. `sandbox` is `CNI_NETNS`, and `previous` the
@@ -31,12 +31,14 @@ impl<D: Driver> Verbs<'_, D> {
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam, request } = *self;
+        let Self { driver, ipam, request, scope } = *self;
         let previous = &required_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        let endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
-        let join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request };
+        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
+        let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
+        scope.limit(&mut endpoint.resources);
+        scope.limit(&mut join.endpoint);
+        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
 
         attached.check_exists(kernel)?;
         if let Some(ipam) = ipam {
@@ -64,6 +66,7 @@ struct Attached<'a> {
     /// The interface of the sandbox in the result.
     interface: Option<&'a Interface>,
     request: Option<&'a Request>,
+    scope: Scope,
 }
 
 impl Attached<'_> {
@@ -134,18 +137,20 @@ impl Attached<'_> {
 
     /// Restores the settings of the link. Returns the name of its end on the host, if it has one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
-        let Self { owner, endpoint, previous, interface, .. } = *self;
+        let Self { owner, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
         session.forget();
         if spec.netns == Netns::Host {
             on_host::repair(session, owner, spec, previous, alias)?;
         }
-        self.repair_mac(session, spec)?;
+        if scope == Scope::All {
+            self.repair_mac(session, spec)?;
+        }
 
         session.forget();
         match spec.netns {
-            Netns::Host => on_host::check(session, owner, spec, previous, interface).map(Some),
-            Netns::Sandbox => in_sandbox::check(session, owner, spec, interface).map(|()| None),
+            Netns::Host => on_host::check(session, owner, spec, previous, interface, scope).map(Some),
+            Netns::Sandbox => in_sandbox::check(session, owner, spec, interface, scope).map(|()| None),
         }
     }
 

@@ -2,20 +2,21 @@
 
 use cni::Request;
 
-use crate::Ipam;
+use crate::{Ipam, Scope};
 
 /// A driver and its IPAM plugin, for one call.
 pub struct Verbs<'a, D> {
     pub(crate) driver: &'a D,
     pub(crate) ipam: Option<&'a dyn Ipam>,
     pub(crate) request: Option<&'a Request>,
+    pub(crate) scope: Scope,
 }
 
 impl<'a, D> Verbs<'a, D> {
     /// The verbs of `driver`. `ipam` is `None` if the network has no addresses.
     #[must_use]
     pub const fn new(driver: &'a D, ipam: Option<&'a dyn Ipam>) -> Self {
-        Self { driver, ipam, request: None }
+        Self { driver, ipam, request: None, scope: Scope::All }
     }
 
     /// Lets the request decide whether a default route may replace the container's gateway
@@ -23,5 +24,11 @@ impl<'a, D> Verbs<'a, D> {
     #[must_use]
     pub const fn with_request(self, request: &'a Request) -> Self {
         Self { request: Some(request), ..self }
+    }
+
+    /// Limits CHECK and REPAIR.
+    #[must_use]
+    pub const fn with_scope(self, scope: Scope) -> Self {
+        Self { scope, ..self }
     }
 }

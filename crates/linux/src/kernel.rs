@@ -93,7 +93,7 @@ impl Kernel for Linux {
     }
 
     fn has_link_of_group(&mut self, master: u32, group: u32) -> Result<bool, KernelError> {
-        link::group_exists(master, group)
+        link::group_exists(&mut self.sockets, master, group)
     }
 
     fn find_in_other_netns(

@@ -9,6 +9,7 @@ mod change;
 mod kernel;
 mod kernel_feature;
 mod link;
+mod monitor;
 pub mod named_netns;
 pub mod neighbour;
 mod netns;
@@ -24,6 +25,14 @@ mod tc;
 
 pub use kernel::Linux;
 pub use link::{add_alternative_name, set_tunnel_address};
+pub use monitor::{HostChange, HostMonitor};
 pub use netns::{Sandbox, SandboxError, netns_of_socket};
 pub use packet_socket::PacketSocket;
 pub use route::{find_holder, is_own_address};
+
+/// Makes this process list the host's links, sets and chains again only if they have changed. It is for commands that
+/// visit every network or container. Call it in the host's network namespace.
+pub fn cache_lists() {
+    link::cache::enable();
+    netfilter::cache_lists();
+}

@@ -43,11 +43,16 @@ fn source(subnet: &IpNet) -> String {
     subnet.trunc().to_string()
 }
 
-/// Adds subnets to a zone. It is no error if they are in the zone already.
+/// Whether firewalld has refused a call with one of these error codes.
+fn has_code(error: &KernelError, codes: [&str; 2]) -> bool {
+    codes.iter().any(|code| error.message.contains(code))
+}
+
+/// Adds subnets to a zone. It is no error if they are in it already, or if the administrator has put them into another.
 pub(crate) fn add_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelError> {
     for source in subnets.iter().map(source) {
         match call(ZONES, "addSource", &[zone, &source]) {
-            Err(error) if !error.message.contains("ZONE_ALREADY_SET") => {
+            Err(error) if !has_code(&error, ["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
                 let what = format!("firewalld failed to add the address {source} to {zone} zone");
                 return Err(KernelError { what, ..error });
             }
@@ -57,12 +62,11 @@ pub(crate) fn add_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelErr
     Ok(())
 }
 
-/// Removes subnets from their zones. It is no error if they are in none.
-pub(crate) fn remove_sources(subnets: &[IpNet]) -> Result<(), KernelError> {
+/// Removes subnets from a zone, or from any if `zone` is empty. It is no error if they are not in it.
+pub(crate) fn remove_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelError> {
     for source in subnets.iter().map(source) {
-        // Without a zone, firewalld uses that of the source.
-        match call(ZONES, "removeSource", &["", &source]) {
-            Err(error) if !error.message.contains("UNKNOWN_SOURCE") => {
+        match call(ZONES, "removeSource", &[zone, &source]) {
+            Err(error) if !has_code(&error, ["UNKNOWN_SOURCE", "ZONE_CONFLICT"]) => {
                 return Err(KernelError {
                     what: format!("firewalld failed to remove the address {source} from its zone"),
                     ..error
@@ -74,12 +78,12 @@ pub(crate) fn remove_sources(subnets: &[IpNet]) -> Result<(), KernelError> {
     Ok(())
 }
 
-/// Describes which subnets are not in the zone.
+/// Describes which subnets are neither in the zone, nor in another one.
 pub(crate) fn compare(zone: &str, subnets: &[IpNet]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for source in subnets.iter().map(source) {
         let failed = |error| KernelError { what: format!("firewalld failed to look up the address {source}"), ..error };
-        if call(ZONES, "querySource", &[zone, &source]).map_err(failed)? != "b true" {
+        if call(ZONES, "getZoneOfSource", &[&source]).map_err(failed)? == r#"s """# {
             differences.push(format!("the address {source} is not in firewalld's zone {zone}"));
         }
     }

@@ -5,7 +5,7 @@ use netlink::messages;
 
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::maps;
-use crate::wire::Notification;
+use crate::wire::{Event, Notification};
 
 /// The multicast group of `NETLINK_NETFILTER` in which the kernel reports changes of nf_tables (`NFNLGRP_NFTABLES`).
 pub const NFTABLES_GROUP: u32 = 7;
@@ -13,12 +13,13 @@ pub const NFTABLES_GROUP: u32 = 7;
 /// Whether a datagram of [`NFTABLES_GROUP`] reports a change of the published ports, or may have deleted them.
 #[must_use]
 pub fn concerns_published_ports(datagram: &[u8]) -> bool {
-    messages(datagram).any(|message| match Notification::read(&message, INET) {
-        Some(Notification::TableOrSetDeleted) => true,
-        Some(Notification::ElementsChanged { set }) => {
+    let notifications = messages(datagram).filter_map(|message| Notification::read(&message));
+    notifications.filter(|notification| notification.table == INET.name).any(|notification| match notification.event {
+        Event::TableDeleted | Event::SetDeleted => true,
+        Event::ElementsAdded { set } | Event::ElementsDeleted { set } => {
             Family::BOTH.iter().any(|family| maps(*family).published.name == set)
         }
-        None => false,
+        _ => false,
     })
 }
 

@@ -6,6 +6,7 @@
 use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
+use cni::json::same_key;
 use cni::{Code, Error};
 use linux::Linux;
 use model::{Kernel, Netns};
@@ -13,6 +14,12 @@ use serde_json::Value;
 
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
+
+/// A field of an entry of `portMappings`. Keys are case-insensitive, as in Go: containerd writes `HostPort`.
+pub fn mapping_field<'a>(mapping: &'a Value, key: &str) -> &'a Value {
+    let mut fields = mapping.as_object().into_iter().flatten();
+    fields.rfind(|(written, _)| same_key(written, key)).map_or(&Value::Null, |(_, value)| value)
+}
 
 /// Fails if a program listens on one of the ports in `portMappings`. `default` is the address of those without
 /// `hostIP`, if the network has one.
@@ -24,8 +31,10 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>) -> Res
     let resolver = dns::gateways()?;
     for mapping in mappings.as_array().into_iter().flatten() {
         // The plugin explains invalid values.
-        let text = |key: &str| mapping[key].as_str().unwrap_or_default().to_ascii_lowercase();
-        let Some(port) = mapping["hostPort"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
+        let text = |key: &str| mapping_field(mapping, key).as_str().unwrap_or_default().to_ascii_lowercase();
+        let Some(port) = mapping_field(mapping, "hostPort").as_u64().and_then(|port| u16::try_from(port).ok()) else {
+            continue;
+        };
         let protocol = Some(text("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or_else(|| "tcp".into());
         let is_used = |ip: IpAddr| {
             let address = SocketAddr::new(ip, port);

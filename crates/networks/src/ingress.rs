@@ -6,6 +6,7 @@ use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{attach, detach, join_errors};
+use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{Runtime, lock_network};
 use linux::{Linux, named_netns};
 use model::{LockMode, network_group};
@@ -26,15 +27,22 @@ pub fn has_ingress(network: &NetworkConfig) -> bool {
 /// # Errors
 /// All errors of [`join`].
 pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool) -> Result<(), Error> {
-    let mut networks = store::networks(runtime)?;
-    // Without a copy, the links of a network would stay when podman removes it.
-    let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
-    networks.retain(|network| has_ingress(network) && is_removable(network) && is_selected(network));
+    let mut networks = networks(runtime)?;
+    networks.retain(is_selected);
     let join = |network: &NetworkConfig| {
         join(runtime, network).map_err(|error| error.context(format!("network {}", network.name)))
     };
     let errors: Vec<Error> = networks.iter().filter_map(|network| join(network).err()).collect();
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
+}
+
+/// The networks with `ingress` that this host can join.
+pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let mut networks = store::networks(runtime)?;
+    // Without a copy, the links of a network would stay when podman removes it.
+    let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
+    networks.retain(|network| has_ingress(network) && is_removable(network));
+    Ok(networks)
 }
 
 /// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports
@@ -67,11 +75,16 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         named_netns::remove(&name).map_err(failed)?;
     }
 
-    if lifecycle::connected_endpoints(&mut Linux::open(None)?)?.iter().any(|owner| owner.network == network.name) {
+    if !lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(&network.name))?.is_empty() {
         return Ok(());
     }
     named_netns::create(&name).map_err(failed)?;
-    let joined = attach(runtime, network, &attachment, false)
-        .and_then(|result| detach(runtime, &Attachment { result: Some(result), ..attachment }));
+    let joined = attach(runtime, network, &attachment, false).and_then(|result| {
+        let attachment = Attachment { result: Some(result), ..attachment };
+        // ADD takes for granted that the rules in the tables of others exist, if those of cnm do.
+        let errors =
+            repair(runtime, &attachment, RepairMode::HostOnly).map_or_else(|error| vec![error], |report| report.errors);
+        detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
+    });
     joined.and(named_netns::remove(&name).map_err(failed))
 }

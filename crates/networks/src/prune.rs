@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cni::{Code, Command, Error};
-use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::cache::{Attachment, NetnsState};
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{detach, join_errors};
@@ -18,6 +18,7 @@ use libcni::sandbox::lock;
 use linux::Linux;
 use model::{LockMode, Owner};
 use serde_json::{Value, json};
+use system::progress;
 
 use crate::ingress::has_ingress;
 use crate::status::request_of_1_1_0;
@@ -113,7 +114,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     dns::close_deleted_sandboxes();
     let start = Instant::now();
     while start.elapsed() < DELETION_TIMEOUT {
-        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?)?;
+        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
         deleted.retain(|attachment| connected.iter().any(|endpoint| is_of(attachment, endpoint)));
         if deleted.is_empty() {
             break;
@@ -129,8 +130,8 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 /// # Errors
 /// If configurations or results cannot be read.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    let options = PruneOptions::default();
-    let Pruner { attachments, connected, .. } = Pruner::new(runtime, &options)?;
+    let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
+    let attachments = runtime.attachments()?;
     let existing = attachments.iter().filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
     let mut used: BTreeSet<&String> = existing.map(|attachment| &attachment.network).collect();
     used.extend(connected.iter().map(|endpoint| &endpoint.network));
@@ -169,17 +170,20 @@ pub fn prune_all(
     options: &PruneOptions,
     skipped: &[NetworkConfig],
 ) -> Result<Vec<Result<Report, Error>>, Error> {
+    if !options.dry_run {
+        runtime.cache.remove_empty_files();
+    }
     let mut existing: BTreeSet<String> = lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
     existing.extend(runtime.attachments()?.into_iter().map(|attachment| attachment.network));
 
     let mut results = Vec::new();
-    for network in store::networks(runtime)? {
+    for network in progress::count("network", store::networks(runtime)?) {
         let exists = existing.remove(&network.name);
         if (exists || !network.is_built_in()) && !skipped.contains(&network) {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
         }
     }
-    for name in existing {
+    for name in progress::count("deleted network", existing) {
         let result = Pruner::with_lock(runtime, options, &name, |pruner| pruner.prune_without_configuration(&name));
         if !result.as_ref().is_ok_and(Report::is_empty) {
             results.push(result);
@@ -188,21 +192,21 @@ pub fn prune_all(
     Ok(results)
 }
 
-/// Removes what belongs to deleted sandboxes.
+/// Removes what belongs to deleted sandboxes in one network.
 pub(crate) struct Pruner<'a> {
     runtime: &'a Runtime,
     options: &'a PruneOptions,
-    /// The saved attachments of all networks.
+    /// The saved attachments of the network.
     attachments: Vec<Attachment>,
     /// Those that exist in the kernel. A runtime may have saved them elsewhere.
     connected: Vec<Owner>,
 }
 
 impl<'a> Pruner<'a> {
-    /// Reads the attachments.
-    pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions) -> Result<Self, Error> {
-        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?)?;
-        Ok(Self { runtime, options, attachments: runtime.attachments()?, connected })
+    /// Reads the attachments of a network.
+    pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions, network: &str) -> Result<Self, Error> {
+        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(network))?;
+        Ok(Self { runtime, options, attachments: runtime.attachments_to(network)?, connected })
     }
 
     /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm`
@@ -214,14 +218,14 @@ impl<'a> Pruner<'a> {
         prune: impl FnOnce(&Self) -> Result<Report, Error>,
     ) -> Result<Report, Error> {
         let _lock = lock_network(network, LockMode::Exclusive)?;
-        prune(&Self::new(runtime, options)?)
+        prune(&Self::new(runtime, options, network)?)
     }
 
     pub(crate) fn prune_network(&self, network: &NetworkConfig) -> Result<Report, Error> {
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_invalid(&mut report);
-        report.kept.extend(self.connected_elsewhere(&network.name));
+        report.kept.extend(self.connected_elsewhere());
         if self.options.dry_run {
             return report.or_errors(&errors);
         }
@@ -238,7 +242,7 @@ impl<'a> Pruner<'a> {
             let kind = &plugin.kind;
             // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins
             // of cnm, but not those of others.
-            if network.disable_gc && self.runtime.keys_of(kind).is_none() {
+            if network.disable_gc && !self.runtime.is_own_plugin(kind) {
                 notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
@@ -280,7 +284,7 @@ impl<'a> Pruner<'a> {
     /// Detaches the attachments of the network that are not valid. Adds all to the report, and returns the errors.
     fn detach_invalid(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
-        for attachment in attached_to(&self.attachments, &report.network.clone()) {
+        for attachment in progress::count("container", &self.attachments) {
             if self.is_valid(attachment) {
                 report.kept.push(attachment.clone());
             } else if !self.options.dry_run
@@ -303,15 +307,16 @@ impl<'a> Pruner<'a> {
                     || self.connected.iter().any(|endpoint| is_of(attachment, endpoint))))
     }
 
-    /// The attachments of a network that exist in the kernel, and are not saved where `cnm` reads them.
-    fn connected_elsewhere(&self, network: &str) -> impl Iterator<Item = Attachment> {
-        let of_network = self.connected.iter().filter(move |endpoint| endpoint.network == network && !self.options.all);
+    /// The attachments that exist in the kernel, and are not saved where `cnm` reads them.
+    fn connected_elsewhere(&self) -> impl Iterator<Item = Attachment> {
         let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| is_of(attachment, endpoint));
-        of_network.filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| Attachment {
-            network: endpoint.network.clone(),
-            container_id: endpoint.container.clone(),
-            ifname: endpoint.ifname.clone(),
-            ..Attachment::default()
+        self.connected.iter().filter(move |endpoint| !self.options.all && !is_saved(endpoint)).map(|endpoint| {
+            Attachment {
+                network: endpoint.network.clone(),
+                container_id: endpoint.container.clone(),
+                ifname: endpoint.ifname.clone(),
+                ..Attachment::default()
+            }
         })
     }
 

@@ -6,13 +6,14 @@ use std::path::Path;
 
 use agent_protocol::SharedNetwork;
 use cni::{Code, Error};
-use libcni::cache::{NetnsState, attached_to};
+use libcni::cache::NetnsState;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, lock_network};
 use linux::Linux;
 use model::{LockMode, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Owner};
+use system::progress;
 
 use crate::cluster;
 use crate::prune::{PruneOptions, Pruner, Report};
@@ -31,13 +32,15 @@ pub fn remove_unused(
         return Ok(Vec::new());
     }
     let _lock = runtime.lock_configurations()?;
-    let pruner = Pruner::new(runtime, options)?;
-    let remove = |network| {
-        let report =
-            if options.dry_run { pruner.prune_network(network)? } else { remove_network(runtime, network, false)? };
+    let remove = |network: &NetworkConfig| {
+        let report = if options.dry_run {
+            Pruner::new(runtime, options, &network.name)?.prune_network(network)?
+        } else {
+            remove_network(runtime, network, false)?
+        };
         Ok(Report { is_network_removed: true, ..report })
     };
-    Ok(networks.iter().map(remove).collect())
+    Ok(progress::count("unused network", networks).map(remove).collect())
 }
 
 /// Checks that a network is neither built in nor one of podman or Docker.
@@ -75,7 +78,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     let options = PruneOptions { all: force, ..PruneOptions::default() };
     // `disableGC` protects the containers of a network from GC, but here there are none, or they are to be
     // disconnected.
-    let pruned = Pruner::new(runtime, &options)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
+    let pruned =
+        Pruner::new(runtime, &options, name)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
     let pruned = match pruned {
         // No container can be connected to a network whose configuration is invalid.
         Err(error) if force || is_invalid_configuration(&error) => {
@@ -98,7 +102,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     }
 
     // If `cnm` is killed here, `cnm prune` deletes the links.
-    let report = Pruner::new(runtime, &options)?.prune_without_configuration(name)?;
+    let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
     if let Some(attachment) = report.kept.first() {
         let container = container::describe(attachment);
         return Err(Error::config(format!("{container} was connected to network {name} while it was removed"))
@@ -110,9 +114,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
 /// Checks that no container is connected to a network.
 fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
-    let attachments = runtime.attachments()?;
-    let connected =
-        attached_to(&attachments, name).filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
+    let attachments = runtime.attachments_to(name)?;
+    let connected = attachments.iter().filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
     let connected: BTreeSet<String> = connected.map(container::describe).collect();
     if !connected.is_empty() {
         return Err(Error::config(format!(
@@ -124,8 +127,8 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
         )));
     }
 
-    let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?)?;
-    if let Some(Owner { container, ifname, .. }) = connected.iter().find(|endpoint| endpoint.network == *name) {
+    let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
+    if let Some(Owner { container, ifname, .. }) = connected.first() {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
         return Err(Error::config(msg)
             .with_details(format!("it is {container} ({ifname}); stop it, or use `cnm network rm --force {name}`")));

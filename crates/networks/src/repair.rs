@@ -1,13 +1,19 @@
 //! Restores what other programs have changed since containers were connected.
 
+use std::collections::HashSet;
+
 use cni::{Code, Error};
 use libcni::cache::{Attachment, NetnsState};
 use libcni::configuration::NetworkConfig;
-use libcni::plugin_chain::{PluginChain, detach, network_of};
+use libcni::repair::{RepairMode, RepairReport};
 use libcni::runtime::Runtime;
 use libcni::sandbox::{lock, short_name};
+use linux::Linux;
+use model::Kernel;
 use serde_json::json;
+use system::progress;
 
+use crate::concurrent_del::undo_for_disconnected;
 use crate::endpoint_options::saved_options;
 use crate::gateway_order::GatewayOrder;
 use crate::privileges::quote;
@@ -18,32 +24,88 @@ use crate::{ingress, podman_copies};
 pub enum Outcome {
     /// CHECK finds no difference.
     Intact,
-    /// The network has `disableCheck`.
-    NotChecked,
+    /// CHECK was not called, for this reason.
+    NotChecked(String),
     /// Another program has disconnected the container meanwhile.
     Disconnected,
     /// These differences were repaired, or would be in a dry run.
     Repaired(Vec<Error>),
-    /// It cannot be repaired.
-    Failed(Error),
+    /// These errors stay. What other plugins have found is repaired.
+    Failed(Vec<Error>),
 }
 
-/// Calls CHECK and REPAIR for each attachment of the network with this name, or of all networks.
+/// Calls CHECK and REPAIR for each attachment of the network with this name, or of all networks. The outcomes are in
+/// the order of the saved results.
 ///
 /// # Errors
 /// If the attachments cannot be read, or the host cannot join a network with `ingress`.
-pub fn repair(runtime: &Runtime, network: Option<&str>, dry_run: bool) -> Result<Vec<(Attachment, Outcome)>, Error> {
-    let attachments = runtime.attachments()?;
-    let mut outcomes = Vec::new();
-    for attachment in attachments.iter().filter(|attachment| network.is_none_or(|name| attachment.network == name)) {
-        let outcome = repair_attachment(runtime, attachment, &attachments, dry_run);
-        outcomes.push((attachment.clone(), outcome.unwrap_or_else(Outcome::Failed)));
-    }
+pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
+    let mut attachments = runtime.attachments()?;
+    let all = attachments.clone();
+    attachments.retain(|attachment| network.map_or(!attachment.is_loopback(), |name| attachment.network == name));
+    let outcomes = repair_attachments(runtime, &attachments, &all, mode);
 
-    if !dry_run {
+    if mode != RepairMode::DryRun {
         join_ingress_networks(runtime, network)?;
     }
-    Ok(outcomes)
+    Ok(attachments.into_iter().zip(outcomes).collect())
+}
+
+/// Repairs some of `all` attachments of the host, and returns an outcome for each.
+pub(crate) fn repair_attachments(
+    runtime: &Runtime,
+    attachments: &[Attachment],
+    all: &[Attachment],
+    mode: RepairMode,
+) -> Vec<Outcome> {
+    let runtime = &runtime.batched();
+    // The first REPAIR in a network marks its rules as upgraded, so this is asked before.
+    let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
+    // One container of each network comes first: that restores what all of them share.
+    let mut networks = HashSet::new();
+    let mut order: Vec<usize> = (0..attachments.len()).collect();
+    order.sort_by_cached_key(|&index| !networks.insert(&attachments[index].network));
+
+    let mut outcomes: Vec<Outcome> = attachments.iter().map(|_| Outcome::Disconnected).collect();
+    let mut changed = Vec::new();
+    for index in progress::count("container", order) {
+        let attachment = &attachments[index];
+        let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
+        outcomes[index] = match repair_attachment(runtime, attachment, all, mode) {
+            Ok(Some((current, report))) => {
+                changed.extend(report.has_called_repair.then_some((index, current)));
+                report.into()
+            }
+            Ok(None) => Outcome::Disconnected,
+            Err(error) => Outcome::Failed(vec![error]),
+        };
+    }
+
+    for (index, undone) in undo_for_disconnected(runtime, changed) {
+        outcomes[index] = undone.map_or_else(|error| Outcome::Failed(vec![error]), |()| Outcome::Disconnected);
+    }
+    outcomes
+}
+
+impl From<RepairReport> for Outcome {
+    fn from(report: RepairReport) -> Self {
+        match report.not_checked {
+            Some(reason) => Self::NotChecked(reason),
+            None if !report.errors.is_empty() => Self::Failed(report.errors),
+            None if !report.differences.is_empty() => Self::Repaired(report.differences),
+            None => Self::Intact,
+        }
+    }
+}
+
+/// The networks whose firewall rules are those of 6580995 or 1d1cf5d.
+fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
+    let mut networks: HashSet<&str> = attachments.iter().map(|attachment| attachment.network.as_str()).collect();
+    // If the rules cannot be read, the plugins report it.
+    if let Ok(mut host) = Linux::open(None) {
+        networks.retain(|network| host.firewall().has_outdated_rules(network).unwrap_or(false));
+    }
+    networks
 }
 
 /// Makes this host publish the ports of overlays in which it has no container, for example after it was restarted, or
@@ -79,49 +141,56 @@ fn follow_podman(runtime: &Runtime, overlays: &[NetworkConfig]) -> Result<(), Er
     overlays.iter().try_for_each(podman_copies::save)
 }
 
-/// Repairs one of `all` attachments of the host.
+/// Repairs one of `all` attachments of the host. Returns it as it is saved now, or `None` if it was disconnected.
 fn repair_attachment(
     runtime: &Runtime,
-    attachment: &Attachment,
+    listed: &Attachment,
     all: &[Attachment],
-    dry_run: bool,
-) -> Result<Outcome, Error> {
-    let lock = lock(&attachment.netns)?;
-    let Some(current) = runtime.cache.read_again(attachment) else { return Ok(Outcome::Disconnected) };
-    if current != *attachment {
+    mode: RepairMode,
+) -> Result<Option<(Attachment, RepairReport)>, Error> {
+    let lock = lock(&listed.netns)?;
+    let Some(attachment) = runtime.cache.read_again(listed) else { return Ok(None) };
+    if attachment != *listed {
         // The container was connected again since the attachments were read, perhaps with other addresses.
         drop(lock);
-        return repair_attachment(runtime, &current, all, dry_run);
+        return repair_attachment(runtime, &attachment, all, mode);
     }
     if attachment.netns_state() == NetnsState::Deleted {
         return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted"));
     }
 
-    let network = network_of(runtime, attachment)?;
-    let chain = PluginChain::new(runtime, &network, attachment)?;
-    let differences = if dry_run { chain.differences() } else { chain.repair() };
-    if !runtime.cache.contains(attachment) {
-        // Container runtimes do not know the lock. They delete the file last, so DEL may have run before the repair.
-        if !dry_run && !matches!(&differences, Ok(Some(differences)) if differences.is_empty()) {
-            detach(runtime, attachment)?;
-        }
-        return Ok(Outcome::Disconnected);
+    let mut report = libcni::repair::repair(runtime, &attachment, mode)?;
+    if !report.has_called_repair && !runtime.cache.contains(&attachment) {
+        return Ok(None);
+    }
+    if mode != RepairMode::HostOnly && report.not_checked.is_none() && report.errors.is_empty() {
+        let ordered = repair_gateway_order(runtime, &attachment, all, mode, &mut report.differences);
+        report.errors.extend(ordered.err());
+    }
+    Ok(Some((attachment, report)))
+}
+
+/// Orders the default routes of a sandbox with `--gw-priority`. Adds a wrong order to the `differences`.
+fn repair_gateway_order(
+    runtime: &Runtime,
+    attachment: &Attachment,
+    all: &[Attachment],
+    mode: RepairMode,
+    differences: &mut Vec<Error>,
+) -> Result<(), Error> {
+    let Some(order) = GatewayOrder::of(attachment, all) else { return Ok(()) };
+    if differences.is_empty() && order.find_difference()?.is_none() {
+        return Ok(());
     }
 
-    let Some(mut differences) = differences? else { return Ok(Outcome::NotChecked) };
-    // Reading all attachments again takes long, so it is done only for sandboxes with priorities.
-    if GatewayOrder::of(attachment, all).is_some()
-        && let Some(order) = GatewayOrder::of(attachment, &runtime.attachments()?)
-    {
-        if differences.is_empty() {
-            differences.extend(order.find_difference()?);
-        }
-        // The plugins put a restored default route behind all others.
-        if !dry_run && !differences.is_empty() {
-            order.apply()?;
-        }
+    // The sandbox may have been connected to another network since `all` was read.
+    let current = runtime.attachments()?;
+    let Some(order) = GatewayOrder::of(attachment, &current) else { return Ok(()) };
+    if differences.is_empty() {
+        differences.extend(order.find_difference()?);
     }
-    Ok(if differences.is_empty() { Outcome::Intact } else { Outcome::Repaired(differences) })
+    // The plugins put a restored default route behind all others.
+    if mode == RepairMode::DryRun || differences.is_empty() { Ok(()) } else { order.apply() }
 }
 
 /// Says what to do if an attachment cannot be repaired.

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use cni::{Code, Error, Request};
-use lifecycle::Problems;
+use lifecycle::{Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::{Context, Isolation, Kernel, OVERLAY_AGENT_SOCKET, Owner};
 
@@ -105,6 +105,11 @@ pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Opt
 fn same_netns_error() -> Error {
     Error::new(Code::InvalidNetns, "plugin's netns and netns from CNI_NETNS should not be the same")
         .with_details("this is the host's network namespace; a container there needs no network, or one of type host")
+}
+
+/// What CHECK and REPAIR look at.
+pub(crate) fn scope(request: &Request) -> Scope {
+    if request.is_host_only() { Scope::Host } else { Scope::All }
 }
 
 /// Which problems STATUS reports.

@@ -73,14 +73,14 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        check_chained(&plugin, &mut linux, &call::owner(request), previous)
+        check_chained(&plugin, &mut linux, &call::owner(request), previous, call::scope(request))
     }
 
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        repair_chained(&plugin, &mut linux, &call::owner(request), previous)
+        repair_chained(&plugin, &mut linux, &call::owner(request), previous, call::scope(request))
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {

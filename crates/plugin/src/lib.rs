@@ -3,12 +3,14 @@
 
 #![forbid(unsafe_code)]
 
+mod batch;
 mod call;
 mod chained_plugin;
 pub mod delegate;
 mod network_plugin;
 mod serve;
 
+pub use batch::BATCH_ARGUMENT;
 pub use call::{ask_overlay_agent, find_holder};
 pub use chained_plugin::ChainedPlugin;
 pub use network_plugin::{NetworkPlugin, read_driver};

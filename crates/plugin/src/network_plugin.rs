@@ -95,7 +95,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let ipam = self.ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).check(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
+        let verbs = verbs(&driver, ipam.as_ref()).with_scope(call::scope(request));
+        verbs.check(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
     }
 
     fn repair(&self, request: &Request) -> Result<(), Error> {
@@ -108,12 +109,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let ipam = self.ipam(&driver, &ipam_request)?;
 
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).with_request(request).repair(
-            &mut linux,
-            &call::owner(request),
-            path,
-            previous.as_ref(),
-        )
+        let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));
+        verbs.repair(&mut linux, &call::owner(request), path, previous.as_ref())
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {

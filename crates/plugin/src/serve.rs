@@ -7,13 +7,18 @@ use std::process::ExitCode;
 
 use cni::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
 
+use crate::batch::{BATCH_ARGUMENT, serve_batch};
+
 /// Serves one call of `plugin`. Returns the exit status for `main`.
 #[must_use]
 pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     report_panics();
-    let mut arguments = std::env::args_os().skip(1);
-    if let Some(argument) = arguments.next() {
-        return print_information(plugin, &argument);
+    match std::env::args_os().nth(1) {
+        Some(argument) if argument == BATCH_ARGUMENT => {
+            return serve_batch(plugin, variable).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        }
+        Some(argument) => return print_information(plugin, &argument),
+        None => {}
     }
 
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`process`] | starts a program and waits until it ends, with a timeout |
+//! | [`coprocess`] | a child that answers many requests |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
 //! | [`log`] | the log of a daemon |
@@ -10,14 +11,17 @@
 //! | [`upgrade`] | starts a daemon of an earlier release again |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
 //! | [`lock`] | file locks with a timeout |
+//! | [`progress`] | shows on a terminal how far a long command is |
 //! | [`trace`] | `CNM_TRACE=1` prints each change and its duration |
 
+pub mod coprocess;
 pub mod daemon;
 pub mod file;
 pub mod lock;
 pub mod log;
 pub mod process;
 pub mod programs;
+pub mod progress;
 pub mod running;
 pub mod trace;
 pub mod upgrade;

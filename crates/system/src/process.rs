@@ -141,7 +141,7 @@ fn signal_name(number: i32) -> String {
 /// program itself fails, that is in [`Output::status`].
 pub fn run(call: &Call<'_>) -> io::Result<Output> {
     restore_sigchld();
-    let mut child = start(call)?;
+    let mut child = start(call, Stdio::piped())?;
     let output = Pipes::new(&mut child, call).and_then(Pipes::transfer);
     if output.is_err() {
         // Ignore an error: the child may have ended already.
@@ -168,10 +168,10 @@ pub fn block_termination_signals() -> io::Result<()> {
     clippy::disallowed_methods,
     reason = "the only function that starts programs; the kernel does not tell when a file is closed"
 )]
-fn start(call: &Call<'_>) -> io::Result<Child> {
+pub(crate) fn start(call: &Call<'_>, stderr: Stdio) -> io::Result<Child> {
     let mut command = Command::new(call.program);
     command.args(call.arguments).envs(call.variables.iter().copied());
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
     let parent = (!call.outlives_parent).then(std::process::id);
     // SAFETY: the closure runs in the forked child before exec and makes four system calls. It neither allocates
     // nor takes a lock.

@@ -60,7 +60,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
 
-    let Some(network) = with_subnet(subnet) else {
+    let Some(network) = with_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!(
                 "the IPAM driver {DRIVER} works only with the network driver of this name"
@@ -116,7 +116,7 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
 /// If the reservation cannot be deleted.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
     // Before the first container, Docker releases only the gateway.
-    if let Some(network) = with_subnet(request.subnet).filter(|network| network.name.is_some())
+    if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
         let network = complete(runtime, network)?;

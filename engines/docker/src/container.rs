@@ -8,7 +8,8 @@ use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container::{ENGINE_ID, POD_NAME};
 use libcni::metadata::Origin;
-use libcni::plugin_chain::{PluginChain, network_of};
+use libcni::plugin_chain::join_errors;
+use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::lock;
 use model::LockMode;
@@ -96,9 +97,10 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
         return Ok(());
     }
 
-    let repaired = PluginChain::new(runtime, &network_of(runtime, &attachment)?, &attachment)?.repair();
+    let repaired = repair(runtime, &attachment, RepairMode::Everything)
+        .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.
-    runtime.cache.write(&attachment).and(repaired.map(drop))
+    runtime.cache.write(&attachment).and(repaired)
 }
 
 /// Adds the id, names and ports to the settings for the plugins. `container` is the answer of Docker's API.

@@ -106,12 +106,16 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// # Errors
 /// All errors of the plugins.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
-    let (network, endpoint_id) = (network(runtime, request)?, &request.id);
-    let _network_lock = lock_network(&network.name, LockMode::Exclusive)?;
+    let endpoint_id = &request.id;
+    // The network's file may be damaged. The saved attachment has all that DEL needs.
+    let network = network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
+    let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
     if let Some(attachment) = find_saved(runtime, endpoint_id)? {
         let _sandbox_lock = lock(&attachment.netns)?;
         detach(runtime, &attachment)?;
-        reserve_again(runtime, &network, attachment.ips());
+        if let Some(network) = &network {
+            reserve_again(runtime, network, attachment.ips());
+        }
     }
     before_27::remove_temporary(endpoint_id)?;
     saved::delete(&file(request)).map(|()| json!({}))

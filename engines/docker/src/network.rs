@@ -10,6 +10,8 @@ use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::cache::attached_to;
 use libcni::configuration::NetworkConfig;
+use libcni::id::short_id;
+use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
 use networks::error::Cause;
@@ -145,10 +147,27 @@ pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Resul
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = saved::path(&request.id);
     let _lock = runtime.lock_configurations()?;
-    if let Some(network) = saved::read::<DockerNetwork>(&file)? {
-        remove(runtime, &network)?;
+    match saved::read::<DockerNetwork>(&file) {
+        Ok(Some(network)) => remove(runtime, &network)?,
+        Ok(None) => {}
+        Err(error) => {
+            eprintln!("{error}; it is deleted, and `cnm prune` removes what is left of the network");
+            if let Some(network) = from_attachments(runtime, &request.id)? {
+                remove_forgotten(runtime, &network)?;
+            }
+            saved::delete_endpoints(&request.id, |_| true)?;
+            saved::delete(&file)?;
+        }
     }
     Ok(json!({}))
+}
+
+/// The configuration of a network whose file is damaged, if one of its containers has saved it.
+fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
+    let attachments = runtime.attachments()?;
+    let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
+    let network = networks.find(|network| network.metadata.id == id);
+    Ok(network.map(|network| NetworkConfig { file: saved::path(id), ..network }))
 }
 
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
@@ -187,9 +206,23 @@ fn forget_deleted_networks(runtime: &Runtime) {
 }
 
 /// The network of Docker that has a subnet. Networks of one host have different subnets.
-pub(crate) fn with_subnet(subnet: IpNet) -> Option<DockerNetwork> {
-    let mut networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
-    networks.find(|network| network.subnets.contains(&subnet))
+///
+/// # Errors
+/// If there is none, but a file is damaged, which may be its file.
+pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
+    let mut damaged = None;
+    for (file, network) in saved::read_all() {
+        match network {
+            Ok(network) if network.subnets.contains(&subnet) => return Ok(Some(network)),
+            Ok(_) => {}
+            Err(error) => damaged = Some((file, error)),
+        }
+    }
+
+    let Some((file, error)) = damaged else { return Ok(None) };
+    let id = file.file_stem().unwrap_or_default().to_string_lossy();
+    Err(error
+        .with_details(format!("remove that network with `docker network rm {}`, and create it again", short_id(&id))))
 }
 
 /// The CNI configuration of a network. At the first time, adds the name, and what else only Docker's API has. The VXLAN

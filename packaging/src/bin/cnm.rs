@@ -10,6 +10,7 @@ const UNITS: &[(&str, &str)] = &[
     ("cnm-overlay@.service", include_str!("../../systemd/cnm-overlay@.service")),
     ("cnm-ingress.path", include_str!("../../systemd/cnm-ingress.path")),
     ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
+    ("cnm-repair.service", include_str!("../../systemd/cnm-repair.service")),
 ];
 
 fn main() -> ExitCode {

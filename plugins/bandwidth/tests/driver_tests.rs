@@ -155,7 +155,7 @@ fn each_interface_of_a_container_has_its_own_ifb_device() {
     let name = |result: &AddResult| result.interfaces.last().unwrap().name.clone();
     assert_eq!((name(&one), name(&two)), (owner(CONTAINER).ifb_name(), second.second_ifb_name()));
     let check = |kernel: &mut FakeKernel, attachment: &Owner, result: &AddResult| {
-        lifecycle::check_chained(&*limiter, kernel, attachment, result.clone())
+        lifecycle::check_chained(&*limiter, kernel, attachment, result.clone(), lifecycle::Scope::All)
     };
     check(kernel, &second, &two).unwrap();
     // GC keeps the device of the interface that is still valid.

@@ -8,10 +8,14 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-const PUBLISHED: &str = "198.51.100.1";
+pub(crate) const PUBLISHED: &str = "198.51.100.1";
+
+/// A firewall of the administrator that drops forwarded packets.
+pub(crate) const NEW_FIREWALL: &str =
+    "nft add table inet filter ; add chain inet filter forward { type filter hook forward priority 0 ; policy drop ; }";
 
 /// Connects a sandbox, whose port 80 is published as `port`.
-fn connect(host: &TestHost, name: &str, port: u16) -> Sandbox {
+pub(crate) fn connect(host: &TestHost, name: &str, port: u16) -> Sandbox {
     let sandbox = host.sandbox(name);
     let published = json!({"portMappings": [{"hostPort": port, "containerPort": 80, "protocol": "tcp"}]});
     host.cnm(&format!("connect web {name} --cap {published}"));
@@ -26,7 +30,7 @@ fn states(result: &Value) -> Vec<&str> {
 }
 
 /// The published ports answer, the containers reach each other and the outside, and CHECK finds nothing.
-fn assert_works(what: &str, host: &TestHost, outside: &Sandbox, containers: &[Sandbox; 2]) {
+pub(crate) fn assert_works(what: &str, host: &TestHost, outside: &Sandbox, containers: &[Sandbox; 2]) {
     for container in containers {
         let checked = host.run_cnm(&format!("check web {}", container.name()));
         assert!(checked.status.success(), "{what}: {}", checked.error_text());
@@ -205,12 +209,135 @@ fn what_is_repaired_for_a_container_that_is_deleted_meanwhile_is_removed_again()
     host.add_fake_network("1.0.0");
     host.cnm("connect net web");
     // CHECK finds a difference until REPAIR was called.
-    let script = "#!/bin/sh\necho $CNI_COMMAND >> /run/second\ncase $CNI_COMMAND in\n\
+    let script = "#!/bin/sh\n[ $# = 0 ] || exit 1\necho $CNI_COMMAND >> /run/second\ncase $CNI_COMMAND in\n\
                   CHECK) grep -q REPAIR /run/second || { echo '{\"code\":100,\"msg\":\"changed\"}'; exit 1; } ;;\n\
                   REPAIR) rm /var/lib/cni/results/* ;;\nesac\n";
     host.write_file("/run/plugins/second", script);
     assert_eq!(host.cnm("repair"), "net: eth0 of web disconnected meanwhile\n");
     assert_eq!(host.read_file("/run/second").unwrap(), "CHECK\nREPAIR\nCHECK\nDEL\n");
+}
+
+/// The runtime is between two plugins for longer than the repair takes.
+#[test]
+fn a_port_is_not_published_again_during_the_del_of_a_runtime() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let _sandboxes = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
+    let file = format!("/var/lib/cni/results/{}", host.saved_results()[0]);
+    let saved: Value = serde_json::from_str(&host.read_file(&file).unwrap()).unwrap();
+    let port = saved["capabilityArgs"]["portMappings"][0]["hostPort"].to_string();
+
+    let conflist: Value = serde_json::from_str(&host.read_file("/run/conf/zz-web.conflist").unwrap()).unwrap();
+    let text = |key: &str| saved[key].as_str().unwrap();
+    let mut script = format!(
+        "export CNI_COMMAND=DEL CNI_CONTAINERID={} CNI_NETNS={} CNI_IFNAME=eth0 CNI_PATH={}\n",
+        text("containerId"),
+        text("netns"),
+        host.plugins().folder()
+    );
+    for plugin in conflist["plugins"].as_array().unwrap().iter().rev() {
+        let (kind, mut conf) = (plugin["type"].as_str().unwrap(), plugin.clone());
+        (conf["name"], conf["cniVersion"], conf["prevResult"]) =
+            (json!("web"), json!("1.0.0"), saved["result"].clone());
+        if kind == "bridge" {
+            // The plugin waits for its configuration: until the port is back, and two more seconds.
+            let wait =
+                format!("touch /run/paused; until nft list ruleset | grep -qw {port}; do sleep 0.1; done; sleep 2");
+            script.push_str(&format!("({wait}; echo '{conf}') | $CNI_PATH/{kind}\n"));
+        } else {
+            script.push_str(&format!("echo '{conf}' | $CNI_PATH/{kind}\n"));
+        }
+    }
+    let runtime = host.start("sh", &["-ec", &format!("{script}rm {file}")]);
+    eventually("DEL has withdrawn the port", || host.read_file("/run/paused").ok_or_else(String::new));
+
+    let repaired = host.cnm("repair");
+    assert_eq!(runtime.finish().expect_success(), "");
+    assert!(repaired.ends_with(" disconnected meanwhile\n1 connection is intact\n"), "{repaired}");
+    let _next = connect(&host, "next", port.parse().unwrap());
+}
+
+#[test]
+fn accept_rules_in_the_tables_of_others_are_restored() {
+    for backend in ["nftables", "iptables"] {
+        let host = TestHost::new();
+        let outside = host.outside();
+        let ipam =
+            json!({"type": "host-local", "ranges": [[{"subnet": "10.80.0.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]});
+        let bridge = json!({"type": "bridge", "isGateway": true, "ipMasq": true, "ipam": ipam});
+        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+        host.add_network("web", "1.0.0", json!([bridge, portmap, {"type": "firewall", "backend": backend}]));
+        let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
+        let _servers = containers.each_ref().map(|container| container.echo_on(80));
+
+        for command in [NEW_FIREWALL, "nft flush chain inet filter forward"] {
+            host.run(command);
+            assert!(states(&host.cnm_json("repair")).contains(&"repaired"), "{backend}: {command}");
+            assert_works(command, &host, &outside, &containers);
+        }
+        host.cnm("network rm --force web");
+        assert_eq!(host.ruleset().mentions("10.80.0."), Vec::<String>::new(), "{backend}");
+    }
+}
+
+#[test]
+fn the_failure_of_one_plugin_does_not_stop_the_later_ones() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    host.add_fake_plugin("second");
+    let ipam =
+        json!({"type": "host-local", "ranges": [[{"subnet": "10.80.0.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]});
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": ipam});
+    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    host.add_network("web", "1.0.0", json!([bridge, {"type": "second"}, portmap]));
+    host.write_file("/run/plugins/second", "#!/bin/sh\n[ $CNI_COMMAND = ADD ] && jq .prevResult\n");
+    let one = connect(&host, "one", 8080);
+    let _server = one.echo_on(80);
+
+    host.run("nft flush ruleset");
+    assert!(host.cnm_error("repair").contains("second (REPAIR)"));
+    eventually("the port is published", || outside.query_tcp((PUBLISHED, 8080)).ok_or("no answer".into()));
+
+    // Without its interface, the container's port must stay free.
+    one.run("ip link delete eth0");
+    host.run("nft flush ruleset");
+    host.cnm_error("repair");
+    assert_eq!(host.ruleset().mentions("8080"), Vec::<String>::new());
+}
+
+/// containerd attaches `lo` to a network of version 0.3.1, and saves the ports with the names of Go's fields.
+#[test]
+fn pods_of_containerd_are_repaired_and_drawn() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    let ipam =
+        json!({"type": "host-local", "ranges": [[{"subnet": "10.80.0.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]});
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": ipam});
+    host.add_network("pods", "0.3.1", json!([bridge, {"type": "portmap", "capabilities": {"portMappings": true}}]));
+    host.add_network("cni-loopback", "0.3.1", json!([{"type": "loopback"}]));
+    let pod = host.sandbox("pod");
+    let ports = json!({"portMappings": [{"HostPort": 8080, "ContainerPort": 80, "Protocol": "tcp", "HostIP": ""}]});
+    host.cnm("connect cni-loopback pod --ifname lo");
+    host.cnm(&format!("connect pods pod --cap {ports}"));
+    host.run("rm /run/conf/cni-loopback.conflist");
+    let _server = pod.echo_on(80);
+    assert_eq!(host.cnm("graph"), "pods  bridge  10.80.0.0/24\n└─ pod  eth0  10.80.0.2  8080→80/tcp\n");
+    assert_eq!(host.cnm("repair"), "1 connection is intact\n");
+
+    host.run("nft flush ruleset");
+    assert_eq!(states(&host.cnm_json("repair")), ["repaired"]);
+    eventually("the port is published", || outside.query_tcp((PUBLISHED, 8080)).ok_or("no answer".into()));
+}
+
+#[test]
+fn other_plugins_without_check_are_no_failure() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    host.add_fake_network("0.3.1");
+    host.cnm("connect net web");
+    let expected = "net: eth0 of web not checked\n  CHECK needs cniVersion 0.4.0, the network has 0.3.1\n";
+    assert_eq!(host.cnm("repair"), expected);
 }
 
 /// With the result of the earlier connection, REPAIR would restore addresses that now belong to other containers.
@@ -226,11 +353,9 @@ fn a_container_that_was_connected_again_meanwhile_is_checked_with_its_new_result
     host.set_fake_result("second", r#"{"cniVersion":"1.0.0","by":"the second ADD"}"#);
     // CHECK of the first container connects the second one again.
     let cnm = format!("env --unset=CNI_IFNAME {}", crate::test_host::cnm_program());
-    let script = format!("#!/bin/sh\n{cnm} disconnect b two && {cnm} connect b two\n");
+    let script = format!("#!/bin/sh\n[ $# = 0 ] || exit 1\n{cnm} disconnect b two && {cnm} connect b two\n");
     host.write_file("/run/plugins/first", script);
     assert_eq!(host.cnm("repair"), "2 connections are intact\n");
-    for command in ["REPAIR", "CHECK"] {
-        let call = host.plugin_calls().into_iter().rfind(|call| call.ends_with(&format!("-second-{command}"))).unwrap();
-        assert_eq!(host.plugin_stdin(&call)["prevResult"]["by"], "the second ADD", "{command}");
-    }
+    let call = host.plugin_calls().into_iter().rfind(|call| call.ends_with("-second-CHECK")).unwrap();
+    assert_eq!(host.plugin_stdin(&call)["prevResult"]["by"], "the second ADD");
 }

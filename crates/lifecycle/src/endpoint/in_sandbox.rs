@@ -13,6 +13,7 @@ use model::{
 };
 
 use super::check_mac;
+use crate::Scope;
 use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
@@ -145,9 +146,15 @@ pub(crate) fn check(
     owner: &Owner,
     spec: &LinkSpec,
     inner: Option<&Interface>,
+    scope: Scope,
 ) -> Result<(), Error> {
     let object = format!("{} {} in the sandbox", spec.kind.name(), spec.name);
+    // The kernel deletes it with its parent on the host, so its existence is in every scope.
     let link = find_described(session, spec)?;
+    if scope == Scope::Host {
+        return Ok(());
+    }
+
     let parent = match spec.attached_to() {
         Some(name) => session.link(spec.requested_in(), name)?,
         None => None,

@@ -10,6 +10,7 @@ use model::{
 };
 
 use super::check_mac;
+use crate::Scope;
 use crate::deletion::{delete_links, delete_links_of_network};
 use crate::errors::{Failures, drift, missing};
 use crate::network::delete_if_unused;
@@ -129,6 +130,7 @@ pub(crate) fn check(
     spec: &LinkSpec,
     previous: &AddResult,
     inner: Option<&Interface>,
+    scope: Scope,
 ) -> Result<String, Error> {
     let link = find_recorded(session, spec, previous)?;
     let name = link.name.clone();
@@ -144,7 +146,7 @@ pub(crate) fn check(
         let difference = format!("belongs to another attachment: its alias is {:?}", link.alias);
         return Err(drift(format!("link {name} on the host"), difference));
     }
-    if let Some(peer) = &spec.peer {
+    if let (Some(peer), Scope::All) = (&spec.peer, scope) {
         let object = format!("veth {} in the sandbox", peer.name);
         let peer = session.link(Netns::Sandbox, &peer.name)?.ok_or_else(|| missing(&object))?;
         if peer.kind != LinkKind::Veth || peer.index != link.parent {

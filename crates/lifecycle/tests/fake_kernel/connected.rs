@@ -20,12 +20,12 @@ fn endpoints_are_connected_while_their_sandbox_exists() {
     macvlan.join.endpoint.clear();
     macvlan.join.result.interfaces.clear();
     macvlan.add_as(&lan, &mut memory).unwrap();
-    assert_eq!(connected_endpoints(&mut memory).unwrap(), [eth0(), lan.clone()]);
+    assert_eq!(connected_endpoints(&mut memory, None).unwrap(), [eth0(), lan.clone()]);
 
     // A DEL that was killed has left the link.
     let mut killed = memory.clone();
     change(&mut killed, Change::Group(LinkName::Name(eth0().host_link()), leaving_group("web")));
-    assert_eq!(connected_endpoints(&mut killed).unwrap(), [lan]);
+    assert_eq!(connected_endpoints(&mut killed, None).unwrap(), [lan]);
     memory.destroy_sandbox();
-    assert_eq!(connected_endpoints(&mut memory).unwrap(), []);
+    assert_eq!(connected_endpoints(&mut memory, None).unwrap(), []);
 }

@@ -5,6 +5,7 @@ use netlink::{Batch, Message};
 use nix::errno::Errno;
 use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER};
 
+use super::cache;
 use super::message::{parse, request_all, request_one};
 use crate::sockets::{Sockets, open_rtnetlink, refused};
 
@@ -22,6 +23,10 @@ pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Resul
 
 /// The links of a network namespace: all of them if `master` is 0, else the ports of the bridge with this index.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError> {
+    if let (Netns::Host, Some(cache)) = (netns, &mut *cache::current()) {
+        return Ok(cache.host_links(sockets)?.filter(|link| is_port_of(link, master)).cloned().collect());
+    }
+
     // Old kernels ignore the filter.
     let parse = |message: &Message<'_>| parse(message).filter(|link| is_port_of(link, master));
     sockets.dump(netns, "list links", |batch| request_ports(batch, master), parse)
@@ -40,7 +45,11 @@ fn is_port_of(link: &Link, master: u32) -> bool {
 ///
 /// Stops to read the list at the first such link. The remaining messages are dropped with the socket, so it is not
 /// shared.
-pub(crate) fn group_exists(master: u32, group: u32) -> Result<bool, KernelError> {
+pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Result<bool, KernelError> {
+    if let Some(cache) = &mut *cache::current() {
+        return Ok(cache.host_links(sockets)?.any(|link| link.group == group && is_port_of(link, master)));
+    }
+
     let what = || "list links on the host";
     let mut socket = open_rtnetlink()?;
     let mut batch = socket.batch();

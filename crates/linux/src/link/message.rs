@@ -192,7 +192,7 @@ pub(crate) fn set_arp_notify(batch: &mut Batch, index: u32, on: bool) {
 }
 
 /// Parses a link. `None` if the message is about something else.
-pub(super) fn parse(message: &Message<'_>) -> Option<Link> {
+pub(crate) fn parse(message: &Message<'_>) -> Option<Link> {
     let (header, attributes) = message.parts(RTM_NEWLINK, HEADER)?;
     let has_flag = |flag: c_int| read_u32(&header[8..]) & flag.cast_unsigned() != 0;
     let mut link = Link {

@@ -6,9 +6,10 @@ use std::os::fd::AsRawFd;
 use model::{KernelError, Link, Netns, OtherNetns, SearchResult};
 use netlink::{Batch, Message, flags};
 use nix::errno::Errno;
-use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_TARGET_NETNSID, RTM_DELLINK};
+use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_TARGET_NETNSID, RTM_DELLINK, RTM_GETLINK};
 
-use super::message::{header, parse, request_all};
+use super::cache;
+use super::message::{header, parse};
 use crate::netns_id;
 use crate::sockets::{Sockets, refused};
 
@@ -19,17 +20,29 @@ pub(crate) fn find_in_other_netns(
     kind: Option<&str>,
     wanted: &mut dyn FnMut(&OtherNetns) -> bool,
 ) -> Result<SearchResult, KernelError> {
-    let ids = netns_id::list(sockets)?;
+    let mut cache = cache::current();
+    let ids = match &mut *cache {
+        Some(cache) => cache.netns_ids(sockets)?,
+        None => netns_id::list(sockets)?,
+    };
+
     let mut host_id = get_host_id(sockets)?;
     let mut unreadable = false;
     for netns_id in ids {
         if Some(netns_id) == host_id {
             continue;
         }
-        let Ok(links) = list(sockets, netns_id, kind) else {
+        let links = match &mut *cache {
+            Some(cache) => cache.links_of(netns_id, || list(sockets, netns_id, None)),
+            None => list(sockets, netns_id, kind),
+        };
+        let Ok(mut links) = links else {
             unreadable = true;
             continue;
         };
+
+        // The kernel ignores the filter if the module for this kind is not loaded.
+        links.retain(|link| kind.is_none_or(|kind| link.kind.name() == kind));
         if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
             // The kernel gives the host an id when it lists a link whose parent is on the host.
             host_id = get_host_id(sockets)?;
@@ -55,18 +68,17 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
 }
 
-/// The links of `kind` in the network namespace with this id.
+/// The links in the network namespace with this id. `kind` is a filter for the kernel.
 fn list(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<Link>, KernelError> {
     let request = |batch: &mut Batch| {
-        request_all(batch);
+        // Without `IFLA_EXT_MASK`: with it, the kernel first measures every link of the host.
+        batch.list(RTM_GETLINK, &header(0, 0, 0, 0));
         batch.u32(IFLA_TARGET_NETNSID, netns_id.cast_unsigned());
         if let Some(kind) = kind {
             batch.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, kind));
         }
     };
-    // The kernel ignores the filter if the module for this kind is not loaded.
-    let is_of_kind = |link: &Link| kind.is_none_or(|kind| link.kind.name() == kind);
-    let parse = |found: &mut Vec<Link>, message: Message<'_>| found.extend(parse(&message).filter(is_of_kind));
+    let parse = |found: &mut Vec<Link>, message: Message<'_>| found.extend(parse(&message));
     match sockets.socket(Netns::Host)?.dump_changing(request, parse) {
         // The namespace was deleted after its id was listed.
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(Vec::new()),

@@ -92,6 +92,7 @@ impl HostFirewall {
                 let required = Required::beside_iptables(owner, forwarding);
                 ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let table = nft.ask(&[ASK_FIREWALLD])?.answers;
+                self.restore_in_other_tables(&required.accepts())?;
                 self.add_to_zone(intents, &required.accepts(), table.first())?;
             }
         }
@@ -196,7 +197,7 @@ impl HostFirewall {
             }
         }
         if has_addresses {
-            errors.add(zones::remove_single(self.nft()?, single_addresses(known)));
+            errors.add(zones::remove_single(self.nft()?, &known[0].zone, single_addresses(known)));
         }
         errors.into_result()
     }

@@ -4,10 +4,11 @@ use model::errno::{ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner};
 
 use crate::conntrack::IsOwnAddress;
+use crate::forward_accept::ForwardAccept;
 use crate::iptables::{accept, programs};
-use crate::nftables::other_tables::ASK_FIREWALLD;
+use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::{Required, modules, ruleset, upgrade};
-use crate::wire::{Answer, Nft};
+use crate::wire::{Answer, Nft, cache};
 
 /// The firewall of the network namespace in which it is first used.
 #[derive(Debug)]
@@ -20,6 +21,8 @@ pub struct HostFirewall {
     has_modules: Option<Result<(), KernelError>>,
     /// Somebody has removed a subnet from its zone of firewalld.
     pub(super) has_left_zone: bool,
+    /// A comparison has found differences. Then the installation looks at what ADD takes for granted.
+    pub(super) has_differences: bool,
     pub(super) is_own_address: IsOwnAddress,
     /// Whether firewalld is running, once it was needed.
     pub(super) has_firewalld: Option<bool>,
@@ -45,6 +48,7 @@ impl HostFirewall {
             versions: Vec::new(),
             has_modules: None,
             has_left_zone: false,
+            has_differences: false,
             is_own_address,
             has_firewalld: None,
         }
@@ -71,7 +75,8 @@ impl HostFirewall {
         let Self { nft, versions, has_modules, .. } = self;
         let open = || {
             let questions = [&upgrade::QUESTIONS[..], &modules::QUESTIONS].concat();
-            let (nft, view) = Nft::open(&questions)?;
+            let (mut nft, view) = Nft::open(&questions)?;
+            nft.has_cache = cache::is_enabled();
             *versions = view.answers;
             let examples = versions.split_off(upgrade::QUESTIONS.len());
             *has_modules = examples.iter().any(Answer::exists).then_some(Ok(()));
@@ -138,8 +143,18 @@ impl HostFirewall {
         }
 
         let has_new_chains = result.map_err(|error| explain(error, nft))?;
+        self.restore_in_other_tables(&accepts)?;
         accept::create_in_legacy(&accepts, admin, has_new_chains)?;
         if accepts.is_empty() { Ok(()) } else { self.add_to_zone(intents, &accepts, firewalld.as_ref()) }
+    }
+
+    /// Creates the accept rules that other tables have lost, or need for a new chain. ADD creates them only for a new
+    /// subnet, because it would have to list all chains.
+    pub(super) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
+        if !self.has_differences || accepts.is_empty() {
+            return Ok(());
+        }
+        self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::create(nft, accepts)?)))
     }
 
     /// Compares the objects of our tables and the accept rules of iptables.

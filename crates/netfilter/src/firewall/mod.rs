@@ -83,6 +83,7 @@ impl Firewall for HostFirewall {
         if !masqueraded.addresses.is_empty() {
             differences.extend(masquerade::compare(self.nft()?, owner, &masqueraded)?);
         }
+        self.has_differences |= !differences.is_empty();
         Ok(differences)
     }
 

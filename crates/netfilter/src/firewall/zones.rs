@@ -3,6 +3,8 @@
 //! A call of firewalld takes longer than the rest of an ADD, so it is called once for each subnet, and again after
 //! firewalld was reloaded.
 
+use std::collections::BTreeSet;
+
 use ipnet::IpNet;
 use model::{ForwardingBackend, Intent, KernelError};
 
@@ -11,10 +13,16 @@ use crate::firewalld;
 use crate::forward_accept::ForwardAccept;
 use crate::nftables::forwarding::{ZONED, existing_accepts, zoned_element};
 use crate::nftables::other_tables::ASK_FIREWALLD;
+use crate::wire::cache::Cache;
 use crate::wire::{Answer, Element, Nft, Question, Step};
 
 /// The zone, unless a configuration names another one.
 const ZONE: &str = "trusted";
+/// The comment of an element of [`ZONED`] is this and the zone. Those of 22bfaad have none.
+const ZONE_COMMENT: &str = "zone ";
+
+/// What firewalld has said about subnets. Each change of its zones is a change of its table.
+static DIFFERENCES: Cache<(String, Vec<IpNet>), String> = Cache::new();
 
 /// The zone for the subnets in some intents, and whether the configuration demands firewalld.
 fn zone(intents: &[Intent]) -> (&str, bool) {
@@ -48,7 +56,8 @@ impl HostFirewall {
         };
         let has_left_zone = self.has_left_zone;
         let nft = self.required_nft()?;
-        let elements: Vec<Element> = subnets(accepts).into_iter().map(|subnet| zoned_element(handle, subnet)).collect();
+        let element = |subnet| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, subnet) };
+        let elements: Vec<Element> = subnets(accepts).into_iter().map(element).collect();
         let known = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
         let new = accepts.iter().zip(elements).zip(known).filter(|(_, known)| has_left_zone || !known.exists());
         let (new, elements): (Vec<IpNet>, Vec<Element>) =
@@ -71,22 +80,30 @@ impl HostFirewall {
         accepts: &[ForwardAccept],
     ) -> Result<Vec<String>, KernelError> {
         let (zone, is_demanded) = zone(intents);
-        let has_table = self.required_nft()?.ask(&[ASK_FIREWALLD])?.answers.iter().any(Answer::exists);
+        let nft = self.required_nft()?;
+        let view = nft.ask(&[ASK_FIREWALLD])?;
+        let has_table = view.answers.iter().any(Answer::exists);
         if !has_table && !is_demanded {
             return Ok(Vec::new());
         }
-        let differences = firewalld::compare(zone, &subnets(accepts))?;
+
+        let compare = || firewalld::compare(zone, &subnets(accepts));
+        let differences = if has_table && nft.has_cache {
+            DIFFERENCES.get((zone.to_owned(), subnets(accepts)), view.generation, compare)?.to_vec()
+        } else {
+            compare()?
+        };
         self.has_left_zone |= !differences.is_empty();
         Ok(differences)
     }
 }
 
-/// Removes addresses from the zones of firewalld that the reference plugin may have added, but not those that another
+/// Removes addresses from a zone of firewalld that the reference plugin may have added, but not those that another
 /// attachment has.
-pub(super) fn remove_single(nft: Option<&mut Nft>, mut addresses: Vec<IpNet>) -> Result<(), KernelError> {
+pub(super) fn remove_single(nft: Option<&mut Nft>, zone: &str, mut addresses: Vec<IpNet>) -> Result<(), KernelError> {
     let known = nft.map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
     addresses.retain(|address| !known.iter().any(|element| is_of(element, *address)));
-    firewalld::remove_sources(&addresses)
+    firewalld::remove_sources(zone, &addresses)
 }
 
 /// Whether an element of [`ZONED`] is for the subnet.
@@ -104,10 +121,13 @@ pub(super) fn remove(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
         others.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
         known.retain(|element| !others.iter().any(|other| is_of(element, other.subnet)));
     }
-    let zoned: Vec<IpNet> =
-        subnets(accepts).into_iter().filter(|subnet| known.iter().any(|element| is_of(element, *subnet))).collect();
-    if !zoned.is_empty() && firewalld::is_running() {
-        firewalld::remove_sources(&zoned)?;
+    if !known.is_empty() && firewalld::is_running() {
+        for subnet in subnets(accepts) {
+            let elements = known.iter().filter(|element| is_of(element, subnet));
+            let zones: BTreeSet<&str> =
+                elements.map(|element| element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()).collect();
+            zones.into_iter().try_for_each(|zone| firewalld::remove_sources(zone, &[subnet]))?;
+        }
     }
     Ok(known.into_iter().map(Step::DeleteElement).collect())
 }

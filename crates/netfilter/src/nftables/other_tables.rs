@@ -8,7 +8,7 @@ use crate::nftables::definition::INET;
 use crate::wire::{Hook, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
 
 /// The table of firewalld.
-const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
+pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
 /// Asks whether firewalld has its table.
 pub(crate) const ASK_FIREWALLD: Question<'static> = Question::Table(FIREWALLD);
@@ -24,11 +24,12 @@ pub(crate) struct ForwardChain {
 impl ForwardChain {
     /// The chains of all other programs.
     pub(crate) fn list(nft: &mut Nft) -> Result<Vec<Self>, KernelError> {
-        let chains = nft.chains(None)?.into_iter().filter_map(|chain| {
-            let (kind, number) = chain.hook?;
-            let table = Table::read(TableFamily::of_ip(chain.family)?, chain.table);
-            let is_other = kind == Hook::FORWARD.kind && number == Hook::FORWARD.number && table != INET;
-            is_other.then_some(Self { table, name: chain.name, drops: chain.state.drops })
+        let chains = nft.chains(None)?;
+        let chains = chains.iter().filter_map(|chain| {
+            let (kind, number) = chain.hook.as_ref()?;
+            let table = Table::read(TableFamily::of_ip(chain.family)?, chain.table.clone());
+            let is_other = kind == Hook::FORWARD.kind && *number == Hook::FORWARD.number && table != INET;
+            is_other.then(|| Self { table, name: chain.name.clone(), drops: chain.state.drops })
         });
         Ok(chains.collect())
     }

@@ -257,7 +257,7 @@ pub(crate) fn remove_invalid(
             let generation = nft.generation()?;
             let chains = nft.chains(Some(INET))?;
             let names = chains.iter().filter(|chain| chain.hook.is_none()).map(|chain| chain.name.as_str());
-            let unused = unused_chains(names, &nft.elements(&[&USERS])?);
+            let unused = unused_chains(names, &nft.shared_elements(&USERS)?);
             let steps = plan_deletion(nft, Vec::new(), unused, delete_accepts)?;
             is_complete = steps.is_empty();
             Ok((Some(generation), steps))

@@ -92,6 +92,7 @@ pub(crate) const NFTA_TARGET_NAME: u16 = 1;
 pub(crate) const NFTA_TARGET_REV: u16 = 2;
 pub(crate) const NFTA_TARGET_INFO: u16 = 3;
 pub(crate) const NFTA_GEN_ID: u16 = 1;
+pub(crate) const NFTA_GEN_PROC_NAME: u16 = 3;
 
 /// `linux/netfilter/nfnetlink.h`
 pub(crate) const NFNL_BATCH_GENID: u16 = 1;

@@ -27,7 +27,13 @@ pub(super) enum MessageType {
     NewElement = 12,
     GetElement = 13,
     DelElement = 14,
+    NewGeneration = 15,
     GetGeneration = 16,
+    DestroyTable = 26,
+    DestroyChain = 27,
+    DestroyRule = 28,
+    DestroySet = 29,
+    DestroyElement = 30,
 }
 
 impl MessageType {

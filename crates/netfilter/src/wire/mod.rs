@@ -1,6 +1,7 @@
 //! The protocol of nf_tables over netlink (`linux/netfilter/nf_tables.h`). It does not know which tables we install.
 
 pub(crate) mod attributes;
+pub(crate) mod cache;
 mod expression;
 mod message;
 mod notification;
@@ -13,7 +14,7 @@ mod socket;
 mod step;
 
 pub(crate) use expression::{Expression, FIRST, Selector, register};
-pub(crate) use notification::Notification;
+pub(crate) use notification::{Event, Notification};
 pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{ChainState, ListedChain, ListedRule, be32, expressions, rule_handle, verdict};

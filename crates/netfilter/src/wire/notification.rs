@@ -2,30 +2,70 @@
 
 use netlink::{Message, read_text};
 
-use crate::wire::attributes::{NFTA_SET_ELEM_LIST_SET, NFTA_TABLE_NAME};
+use crate::wire::attributes::{NFTA_GEN_PROC_NAME, NFTA_SET_ELEM_LIST_SET, NFTA_TABLE_NAME};
 use crate::wire::message::{HEADER, MessageType};
-use crate::wire::object::Table;
+use crate::wire::object::Hook;
+use crate::wire::read;
 
-/// A notification by which elements of a table appear or disappear.
-pub(crate) enum Notification {
-    TableOrSetDeleted,
-    ElementsChanged { set: String },
+/// A notification of nf_tables.
+pub(crate) struct Notification {
+    /// The name of the table. Empty for [`Event::Committed`].
+    pub(crate) table: String,
+    pub(crate) event: Event,
+}
+
+/// What has happened in a table.
+pub(crate) enum Event {
+    TableDeleted,
+    ChainDeleted,
+    SetDeleted,
+    RuleDeleted,
+    ElementsAdded {
+        set: String,
+    },
+    ElementsDeleted {
+        set: String,
+    },
+    /// A chain of the forward hook was created, or has got another policy.
+    ForwardChainChanged,
+    /// A rule was added that drops or rejects every packet.
+    RefusingRuleAdded,
+    /// The end of a transaction, with the name of the program that has sent it.
+    Committed {
+        program: String,
+    },
 }
 
 impl Notification {
-    /// Parses a message. `None` if it is about other objects, or about a table with another name.
-    pub(crate) fn read(message: &Message<'_>, table: Table) -> Option<Self> {
+    /// Parses a message. `None` if it is about other changes.
+    pub(crate) fn read(message: &Message<'_>) -> Option<Self> {
+        use MessageType::*;
         let attributes = message.attributes(HEADER);
-        if read_text(attributes.find(NFTA_TABLE_NAME)?) != table.name {
-            return None;
-        }
+        let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);
+        let text = |attribute| attributes.find(attribute).map(read_text).unwrap_or_default();
 
-        if [MessageType::DelTable, MessageType::DelSet].map(MessageType::number).contains(&message.kind) {
-            Some(Self::TableOrSetDeleted)
-        } else if [MessageType::NewElement, MessageType::DelElement].map(MessageType::number).contains(&message.kind) {
-            Some(Self::ElementsChanged { set: read_text(attributes.find(NFTA_SET_ELEM_LIST_SET)?) })
+        let event = if is(&[NewGeneration]) {
+            let event = Event::Committed { program: text(NFTA_GEN_PROC_NAME) };
+            return Some(Self { table: String::new(), event });
+        } else if is(&[DelTable, DestroyTable]) {
+            Event::TableDeleted
+        } else if is(&[DelChain, DestroyChain]) {
+            Event::ChainDeleted
+        } else if is(&[DelSet, DestroySet]) {
+            Event::SetDeleted
+        } else if is(&[DelRule, DestroyRule]) {
+            Event::RuleDeleted
+        } else if is(&[NewElement]) {
+            Event::ElementsAdded { set: text(NFTA_SET_ELEM_LIST_SET) }
+        } else if is(&[DelElement, DestroyElement]) {
+            Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) }
+        } else if is(&[NewChain]) && read::chain(message)?.hook?.1 == Hook::FORWARD.number {
+            Event::ForwardChainChanged
+        } else if is(&[NewRule]) && read::rule(attributes)?.refuses_all {
+            Event::RefusingRuleAdded
         } else {
-            None
-        }
+            return None;
+        };
+        Some(Self { table: text(NFTA_TABLE_NAME), event })
     }
 }

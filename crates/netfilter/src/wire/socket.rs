@@ -1,5 +1,7 @@
 //! The socket: questions, lists and transactions.
 
+use std::sync::Arc;
+
 use model::KernelError;
 use model::errno::{EBUSY, EEXIST, EINVAL, ENOENT, ERANGE, ERESTART};
 use netlink::{self, Attributes, Batch, Message, Netlink, Refusal, flags};
@@ -7,6 +9,7 @@ use system::trace::Trace;
 
 use crate::errors::refused;
 use crate::wire::attributes::*;
+use crate::wire::cache;
 use crate::wire::message::{HEADER, MessageType, SUBSYSTEM, header};
 use crate::wire::object::Table;
 use crate::wire::question::{Answer, Question, View};
@@ -32,6 +35,8 @@ const RACES: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Nft {
     socket: Netlink,
+    /// Whether lists may come from the [`cache`].
+    pub(crate) has_cache: bool,
 }
 
 impl Nft {
@@ -39,7 +44,7 @@ impl Nft {
     /// has no nf_tables.
     pub(crate) fn open(questions: &[Question<'_>]) -> Result<(Self, View), KernelError> {
         let socket = Netlink::open(netlink::NETFILTER).map_err(|error| KernelError::io("use nftables", &error))?;
-        let mut nft = Self { socket };
+        let mut nft = Self { socket, has_cache: false };
         match nft.ask(questions) {
             Err(error) if error.errno == EINVAL => {
                 let message = "this kernel has no nf_tables (CONFIG_NF_TABLES)";
@@ -194,9 +199,17 @@ impl Nft {
     pub(crate) fn elements(&mut self, sets: &[&'static Set]) -> Result<Vec<Element>, KernelError> {
         let mut elements = Vec::new();
         for set in sets {
-            elements.append(&mut self.elements_of(set.name, set)?);
+            elements.extend_from_slice(&self.shared_elements(set)?);
         }
         Ok(elements)
+    }
+
+    /// The elements of one set, for callers that only read them.
+    pub(crate) fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
+        if !self.has_cache {
+            return self.elements_of(set.name, set).map(Arc::from);
+        }
+        cache::ELEMENTS.get((set.table, set.name), self.generation()?, || self.elements_of(set.name, set))
     }
 
     /// The elements of the set `name` as elements of `set`, which is in the same table and has keys of the same length.
@@ -267,7 +280,14 @@ impl Nft {
     }
 
     /// All chains of a table, or of all tables.
-    pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
+    pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
+        if !self.has_cache {
+            return self.list_chains(table).map(Arc::from);
+        }
+        cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
+    }
+
+    fn list_chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
         let each = |listed: &mut Vec<ListedChain>, message: Message<'_>| {
             let is_wanted = |chain: &ListedChain| table.is_none_or(|table| chain.table == table.name);
             listed.extend(read::chain(&message).filter(is_wanted));

@@ -8,7 +8,7 @@ use crate::forwarding::forward;
 use crate::layout::load_first_layout;
 use crate::namespace::{in_namespace, our_tables, owner, ruleset, run};
 
-/// The zone's addresses are files in `/run/zone`. `/run/refuse` contains the error of all calls for the zone.
+/// Each source is a file in `/run/zone`, with its zone. `/run/refuse` contains the error of all calls for the zone.
 const BUSCTL: &str = r#"#!/bin/sh
 shift 6
 echo "$*" >>/run/calls
@@ -16,12 +16,16 @@ fail() { echo "Call failed: $1" >&2; exit 1; }
 case $1 in
 *Source) test ! -e /run/refuse || fail "$(cat /run/refuse)" ;;
 esac
-file=/run/zone/$(echo "$4" | tr / _)
+file=/run/zone/$(eval echo "\$$#" | tr / _)
+zone=$(cat "$file" 2>/dev/null)
+case $1:$3 in
+addSource:?* | removeSource:?*) test "${zone:-$3}" = "$3" || fail "ZONE_CONFLICT: '$4' is bound to '$zone'" ;;
+esac
 case $1 in
 NameHasOwner) echo "b $(cat /run/is-running)" ;;
-addSource) test ! -e "$file" || fail "ZONE_ALREADY_SET: '$4' already bound to '$3'"; touch "$file"; echo 's "trusted"' ;;
-removeSource) rm "$file" 2>/dev/null || fail "UNKNOWN_SOURCE: '$4' is not in any zone"; echo 's "trusted"' ;;
-querySource) if test -e "$file"; then echo 'b true'; else echo 'b false'; fi ;;
+addSource) test -z "$zone" || fail "ZONE_ALREADY_SET: '$4' is bound to '$3'"; echo "$3" >"$file"; echo "s \"$3\"" ;;
+removeSource) rm "$file" 2>/dev/null || fail "UNKNOWN_SOURCE: '$4' is not in any zone"; echo "s \"$zone\"" ;;
+getZoneOfSource) echo "s \"$zone\"" ;;
 esac
 "#;
 
@@ -74,9 +78,25 @@ fn subnets_are_in_the_zone_until_the_last_attachment_is_deleted() {
         );
         calls();
         firewall.remove_shared("web").unwrap();
-        let removed = ["removeSource ss  10.1.2.0/24", "removeSource ss  fd00:1::/64"];
+        let removed = ["removeSource ss trusted 10.1.2.0/24", "removeSource ss trusted fd00:1::/64"];
         assert_eq!(calls()[1..], removed);
         assert!(!ruleset().contains("10.1.2."), "{}", ruleset());
+    });
+}
+
+#[test]
+fn a_subnet_stays_in_the_zone_that_the_administrator_has_chosen() {
+    in_namespace(|| {
+        start(true);
+        run("nft add table inet firewalld && echo internal >/run/zone/10.1.2.0_24");
+        let intents = intents(ForwardingBackend::Auto, true);
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        firewall.install(&owner("a"), &intents).unwrap();
+        assert_eq!(run("cat /run/zone/*"), "internal\ntrusted\n");
+        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+
+        firewall.remove_shared("web").unwrap();
+        assert_eq!(run("grep -r . /run/zone"), "/run/zone/10.1.2.0_24:internal\n");
     });
 }
 

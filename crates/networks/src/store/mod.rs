@@ -45,6 +45,14 @@ pub fn network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error
     network_or_advice(runtime, argument, LIST_ADVICE)
 }
 
+/// Like [`network`], for commands with many arguments. Reads the networks only if it is not among `known`.
+///
+/// # Errors
+/// Code 7, with the most similar name.
+pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str) -> Result<NetworkConfig, Error> {
+    find(runtime, known, argument).map_or_else(|| network(runtime, argument), |network| Ok(network.clone()))
+}
+
 /// Like [`network`], for commands that use a network instead of cleaning up after it.
 ///
 /// # Errors

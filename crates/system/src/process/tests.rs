@@ -126,7 +126,7 @@ fn the_exit_status_is_known_although_sigchld_was_ignored() {
 /// The kernel kills the child when the thread that started it ends, so the test needs no second process.
 #[test]
 fn a_child_is_killed_when_its_parent_ends() {
-    let child = std::thread::spawn(|| start(&shell(&["-c", "exec sleep 30"])).unwrap()).join();
+    let child = std::thread::spawn(|| start(&shell(&["-c", "exec sleep 30"]), Stdio::null()).unwrap()).join();
     let mut child = child.unwrap();
     let end = pidfd(child.id()).unwrap();
     let mut polled = [PollFd::new(end.as_fd(), PollFlags::POLLIN)];

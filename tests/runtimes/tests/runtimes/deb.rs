@@ -131,6 +131,7 @@ fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
         );
         let units = systemd.run("systemctl list-units --plain --no-legend --state=running cnm-resolver-* cni-dhcp-*");
         assert_eq!(units.lines().count(), 2, "{units}");
+        assert_eq!(systemd.run("systemctl is-active cnm-repair"), "active\n");
     }
     // Its DHCP server must end before the host.
     drop(users);
@@ -140,7 +141,7 @@ fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
 fn unit_manual_and_completion_are_valid() {
     for host in hosts_with_package() {
         let verified =
-            host.try_run("systemd-analyze verify overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
+            host.try_run("systemd-analyze verify cnm-repair.service overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
         assert_eq!(verified.expect_success(), "");
         // systemd 252 does not have this key, and the limit for which it is.
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");

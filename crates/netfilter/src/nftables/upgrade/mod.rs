@@ -97,7 +97,7 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     }
 
     let network = OwnerTag::network_hash(network);
-    let users = nft.elements(&[&USERS])?;
+    let users = nft.shared_elements(&USERS)?;
     let mut outdated = users.iter().filter(|user| OwnerTag::is_outdated(&user.comment));
     Ok(outdated.any(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)))
 }
@@ -160,7 +160,7 @@ impl Upgrade {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
             bases.flat_map(|base| (base.chains)().into_iter().map(|chain| (chain.name, *base))).collect();
-        for ListedChain { name, .. } in nft.chains(Some(table))? {
+        for ListedChain { name, .. } in nft.chains(Some(table))?.iter().cloned() {
             if name == VERSION {
                 self.has_version = true;
                 continue;

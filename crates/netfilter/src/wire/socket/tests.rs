@@ -28,7 +28,7 @@ fn an_error_names_the_first_step_that_was_refused() {
     with_table(|nft| {
         let error = nft.commit(&[create("a"), delete("b"), delete("c"), delete("d")]).unwrap_err();
         assert_eq!((error.what.as_str(), error.errno), ("delete chain b of table inet t", ENOENT));
-        assert_eq!(nft.chains(Some(TABLE)).unwrap(), [], "all or nothing");
+        assert_eq!(*nft.chains(Some(TABLE)).unwrap(), [], "all or nothing");
     });
 }
 

@@ -91,6 +91,26 @@ fn containers_survive_restarts() {
 }
 
 #[test]
+fn a_network_whose_file_is_damaged_is_named_and_can_be_removed() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
+    let _outside = docker.outside();
+    let id = docker.command(CREATE);
+    let file = format!("/var/lib/cnm/docker/{}.json", id.trim());
+    let _ = docker.run_container("one", "--network shop --stop-timeout 0");
+    docker.shell(&format!(": >{file}"));
+
+    let error = docker.try_command("restart one").error_text();
+    assert!(error.contains(&file) && error.contains("docker network rm"), "{error}");
+    docker.command("rm --force one");
+    docker.command("network rm shop");
+    assert_eq!(docker.shell("find /var/lib/cnm /var/lib/cni/results -type f; ip -br link show type vxlan"), "");
+
+    docker.command(CREATE);
+    let _ = docker.run_container("two", "--network shop --stop-timeout 0");
+    docker.command("rm --force two");
+}
+
+#[test]
 fn calls_that_the_driver_has_missed_are_made_up_for() {
     let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let _outside = docker.outside();

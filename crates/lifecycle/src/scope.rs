@@ -1,0 +1,44 @@
+//! Which side of an attachment CHECK and REPAIR look at.
+
+use model::{Netns, Resource};
+
+/// What CHECK compares, and REPAIR restores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The host and the sandbox.
+    All,
+    /// Only the host. A container may have changed its interfaces and routes on purpose, for example for a VPN.
+    Host,
+}
+
+impl Scope {
+    /// Removes the resources that are outside of the scope.
+    pub(crate) fn limit(self, resources: &mut Vec<Resource>) {
+        resources.retain(|resource| self == Self::All || !is_in_sandbox(resource));
+    }
+}
+
+fn is_in_sandbox(resource: &Resource) -> bool {
+    match resource {
+        Resource::Address { netns, .. } | Resource::Up { netns, .. } | Resource::Route { netns, .. } => {
+            *netns == Netns::Sandbox
+        }
+        Resource::Sysctl(sysctl) => sysctl.netns == Netns::Sandbox,
+        Resource::ArpNotify { .. }
+        | Resource::Ipv6 { .. }
+        | Resource::Unreachable(_)
+        | Resource::Tuning(_)
+        | Resource::SourceRouting(_)
+        | Resource::IngressTarget(_)
+        | Resource::VrfPort(_)
+        | Resource::OnlyLoopbackLink
+        | Resource::OnlyLoopbackAddresses => true,
+        Resource::IsolatedPort { .. }
+        | Resource::Port { .. }
+        | Resource::Vlans { .. }
+        | Resource::BridgeEntries(_)
+        | Resource::Firewall(_)
+        | Resource::Shaping(_)
+        | Resource::Dns(_) => false,
+    }
+}

@@ -1,0 +1,159 @@
+//! The links of the host and of the other network namespaces, kept up to date by the kernel's notifications.
+//!
+//! Only processes that handle many networks switch it on: to list 1,000 containers takes 60 ms each time. The kernel
+//! sends a notification before it acknowledges a change, so the lists are as current as a dump.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IoSliceMut};
+use std::os::fd::AsRawFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use model::{KernelError, Link, LinkName, Netns};
+use netlink::{Netlink, read_u16, read_u32};
+use nix::errno::Errno;
+use nix::libc::{RTM_DELLINK, RTM_NEWLINK, RTNLGRP_LINK, RTNLGRP_NSID};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+
+use super::message;
+use crate::netns_id;
+use crate::sockets::{Sockets, open_rtnetlink};
+
+/// Length of `struct nlmsghdr`.
+const NLMSG_HEADER: usize = 16;
+
+static CACHE: Mutex<Option<LinkCache>> = Mutex::new(None);
+
+/// Links that were listed, and have not changed since.
+pub(super) struct LinkCache {
+    notifications: Netlink,
+    /// The links of the host, by index.
+    host: Option<BTreeMap<u32, Link>>,
+    /// The indexes of host links that have to be looked up again.
+    changed: BTreeSet<u32>,
+    netns_ids: Option<Vec<i32>>,
+    /// The links of other network namespaces, by their ids.
+    others: BTreeMap<i32, Vec<Link>>,
+}
+
+/// Switches the cache on, for the network namespace of the calling thread. Without privileges, it stays off.
+pub(crate) fn enable() {
+    let subscribe = |mut socket: Netlink| -> io::Result<Netlink> {
+        socket.join(RTNLGRP_LINK)?;
+        socket.socket().add_membership(RTNLGRP_NSID)?;
+        socket.socket().set_listen_all_namespaces(true)?;
+        Ok(socket)
+    };
+    *lock() = open_rtnetlink().ok().and_then(|socket| subscribe(socket).ok()).map(|notifications| LinkCache {
+        notifications,
+        host: None,
+        changed: BTreeSet::new(),
+        netns_ids: None,
+        others: BTreeMap::new(),
+    });
+}
+
+fn lock() -> MutexGuard<'static, Option<LinkCache>> {
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The cache without what has changed. It has `None` if it is off.
+pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
+    let mut guard = lock();
+    if let Some(cache) = &mut *guard {
+        cache.read_notifications();
+    }
+    guard
+}
+
+/// Whether a link may change without a notification: the kernel does not report the alias and the group of a link that
+/// is down. Links without a group are not those of cnm.
+fn is_unsettled(link: &Link) -> bool {
+    !link.up && link.group != 0
+}
+
+impl LinkCache {
+    /// The links of the host.
+    pub(super) fn host_links(&mut self, sockets: &mut Sockets) -> Result<impl Iterator<Item = &Link>, KernelError> {
+        let links = match self.host.take() {
+            Some(mut links) => {
+                self.changed.extend(links.values().filter(|link| is_unsettled(link)).map(|link| link.index));
+                for &index in &self.changed {
+                    let request = |batch: &mut _| message::request_one(batch, &LinkName::Index(index));
+                    let what = || format!("look up link {index} on the host");
+                    links.remove(&index);
+                    let link = sockets.get(Netns::Host, &what, &[Errno::ENODEV], request, message::parse)?;
+                    links.extend(link.map(|link| (index, link)));
+                }
+                links
+            }
+            None => {
+                let links = sockets.dump(Netns::Host, "list links", message::request_all, message::parse)?;
+                links.into_iter().map(|link| (link.index, link)).collect()
+            }
+        };
+        self.changed.clear();
+        Ok(self.host.insert(links).values())
+    }
+
+    /// The ids of the other network namespaces.
+    pub(super) fn netns_ids(&mut self, sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
+        let ids = self.netns_ids.take().map_or_else(|| netns_id::list(sockets), Ok)?;
+        Ok(self.netns_ids.insert(ids).clone())
+    }
+
+    /// The links of another network namespace. Calls `list` if they may have changed.
+    pub(super) fn links_of(
+        &mut self,
+        netns_id: i32,
+        list: impl FnOnce() -> Result<Vec<Link>, KernelError>,
+    ) -> Result<Vec<Link>, KernelError> {
+        if let Some(links) = self.others.get(&netns_id).filter(|links| !links.iter().any(is_unsettled)) {
+            return Ok(links.clone());
+        }
+        let links = list()?;
+        self.others.insert(netns_id, links.clone());
+        Ok(links)
+    }
+
+    fn read_notifications(&mut self) {
+        loop {
+            match self.read_notification() {
+                Ok(()) | Err(Errno::EINTR) => {}
+                Err(Errno::EAGAIN) => return,
+                Err(errno) => {
+                    (self.host, self.netns_ids) = (None, None);
+                    self.others.clear();
+                    // The kernel has dropped notifications, and sends none until the others are read.
+                    if errno != Errno::ENOBUFS {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reads the beginning of one notification, and forgets what it is about.
+    fn read_notification(&mut self) -> Result<(), Errno> {
+        let (mut bytes, mut control) = ([0; NLMSG_HEADER + 12], nix::cmsg_space!(i32));
+        let mut buffers = [IoSliceMut::new(&mut bytes)];
+        let socket = self.notifications.socket().as_raw_fd();
+        let received = recvmsg::<()>(socket, &mut buffers, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
+        // `NETLINK_LISTEN_ALL_NSID` has the id of the namespace from which it comes.
+        for message in received.cmsgs()? {
+            if let ControlMessageOwned::Unknown(message) = message {
+                self.others.remove(&read_u32(&message.data_bytes).cast_signed());
+            }
+        }
+
+        let payload = &bytes[NLMSG_HEADER..];
+        if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
+            // Also with an id, because the host's namespace may have one.
+            self.changed.insert(read_u32(&payload[4..]));
+        } else {
+            // `NETNSA_NSID` is the first attribute. A later namespace gets the id of a deleted one.
+            self.others.remove(&read_u32(&payload[8..]).cast_signed());
+            self.netns_ids = None;
+        }
+        Ok(())
+    }
+}

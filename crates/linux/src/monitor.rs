@@ -1,0 +1,126 @@
+//! Watches the host's links, addresses, routing rules and forwarding for changes that may cut off containers.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use model::Link;
+use netlink::{Message, Netlink, read_u32};
+use nix::libc::{
+    ENOBUFS, IFF_UP, RT_SCOPE_LINK, RT_TABLE_LOCAL, RTA_OIF, RTM_DELADDR, RTM_DELLINK, RTM_DELROUTE, RTM_DELRULE,
+    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNETCONF, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV4_ROUTE,
+    RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV6_RULE, RTNLGRP_LINK,
+    RTPROT_KERNEL,
+};
+
+use crate::link::parse_link;
+use crate::rtnetlink::AF_BRIDGE;
+
+/// Length of `struct rtmsg`.
+const ROUTE_HEADER: usize = 12;
+/// Length of `struct netconfmsg`, with padding.
+const NETCONF_HEADER: usize = 4;
+const NETCONFA_IFINDEX: u16 = 1;
+const NETCONFA_FORWARDING: u16 = 2;
+/// The index of `net.ipv4.conf.all`.
+const NETCONFA_IFINDEX_ALL: u32 = u32::MAX;
+
+/// A change of the host's network configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostChange {
+    /// A link was deleted.
+    LinkDeleted(Box<Link>),
+    /// The link with this index went down, left its bridge, or lost an address or its route. It may be deleted, too.
+    LinkDegraded(u32),
+    /// A link came up or got an address.
+    LinkImproved,
+    /// A policy routing rule was deleted.
+    RuleDeleted,
+    /// Forwarding was switched off for all interfaces.
+    ForwardingDisabled,
+    /// The kernel has dropped notifications.
+    Unknown,
+}
+
+/// A socket for the notifications of rtnetlink.
+#[derive(Debug)]
+pub struct HostMonitor(Netlink);
+
+impl HostMonitor {
+    /// Subscribes to the notifications, in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// If the socket cannot be opened.
+    pub fn open() -> io::Result<Self> {
+        let mut socket = Netlink::open(netlink::ROUTE)?;
+        socket.join(RTNLGRP_LINK)?;
+        for group in [
+            RTNLGRP_IPV4_IFADDR,
+            RTNLGRP_IPV6_IFADDR,
+            RTNLGRP_IPV4_ROUTE,
+            RTNLGRP_IPV6_ROUTE,
+            RTNLGRP_IPV4_RULE,
+            RTNLGRP_IPV6_RULE,
+            RTNLGRP_IPV4_NETCONF,
+            RTNLGRP_IPV6_NETCONF,
+        ] {
+            socket.socket().add_membership(group)?;
+        }
+        Ok(Self(socket))
+    }
+
+    /// Reads the notifications that have arrived. Does not wait.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
+        let mut changes = Vec::new();
+        loop {
+            let received = self.0.receive_now(|message| {
+                changes.extend(parse(&message));
+                true
+            });
+            match received {
+                Ok(true) => {}
+                Ok(false) => return Ok(changes),
+                Err(error) if error.raw_os_error() == Some(ENOBUFS) => changes.push(HostChange::Unknown),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+impl AsFd for HostMonitor {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.socket().as_fd()
+    }
+}
+
+fn parse(message: &Message<'_>) -> Option<HostChange> {
+    // `struct ifinfomsg` and `struct ifaddrmsg` have the index at the same offset.
+    let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
+    let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
+    match message.kind {
+        RTM_DELLINK if message.payload.first() == Some(&AF_BRIDGE) => number_at(4).map(HostChange::LinkDegraded),
+        RTM_DELLINK => {
+            parse_link(&Message { kind: RTM_NEWLINK, ..*message }).map(Box::new).map(HostChange::LinkDeleted)
+        }
+        // `ifi_change` has the flags that have changed, `ifi_flags` their values.
+        RTM_NEWLINK if !has_up_flag(12) => None,
+        RTM_NEWLINK if has_up_flag(8) => Some(HostChange::LinkImproved),
+        RTM_NEWLINK => number_at(4).map(HostChange::LinkDegraded),
+        RTM_NEWADDR | RTM_DELADDR if message.payload.get(3) == Some(&RT_SCOPE_LINK) => None,
+        RTM_NEWADDR => Some(HostChange::LinkImproved),
+        RTM_DELADDR => number_at(4).map(HostChange::LinkDegraded),
+        // The route of an address's subnet. `struct rtmsg` has the table and the protocol at these offsets.
+        RTM_DELROUTE if matches!(message.payload.get(4..6), Some(&[table, RTPROT_KERNEL]) if table != RT_TABLE_LOCAL) => {
+            message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
+        }
+        RTM_DELRULE => Some(HostChange::RuleDeleted),
+        RTM_NEWNETCONF => {
+            let value = |attribute| message.attributes(NETCONF_HEADER).find(attribute).map(read_u32);
+            let is_off = value(NETCONFA_IFINDEX) == Some(NETCONFA_IFINDEX_ALL) && value(NETCONFA_FORWARDING) == Some(0);
+            is_off.then_some(HostChange::ForwardingDisabled)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,63 @@
+//! The long lists of the host's nf_tables, kept for as long as their generation lasts.
+//!
+//! Only processes that handle many containers switch it on. Elements that packets add do not change the generation, so
+//! dynamic sets must not be listed by them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use model::KernelError;
+
+use crate::wire::object::Table;
+use crate::wire::read::ListedChain;
+use crate::wire::set::Element;
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+/// The elements of a set, by its table and name.
+pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
+/// The chains of a table, or of all tables.
+pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
+
+/// Makes each [`HostFirewall`](crate::HostFirewall) of this process list sets and chains only if nf_tables has changed.
+/// All of them must be in the same network namespace.
+pub fn cache_lists() {
+    IS_ENABLED.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_enabled() -> bool {
+    IS_ENABLED.load(Ordering::Relaxed)
+}
+
+/// Lists of one kind of object.
+pub(crate) struct Cache<K, T>(Mutex<Vec<Entry<K, T>>>);
+
+struct Entry<K, T> {
+    key: K,
+    generation: u32,
+    objects: Arc<[T]>,
+}
+
+impl<K: PartialEq, T> Cache<K, T> {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// The list of `key`. Calls `list` if it is from another generation than the current one.
+    pub(crate) fn get(
+        &self,
+        key: K,
+        generation: u32,
+        list: impl FnOnce() -> Result<Vec<T>, KernelError>,
+    ) -> Result<Arc<[T]>, KernelError> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|entry| entry.generation == generation);
+        if let Some(entry) = entries.iter().find(|entry| entry.key == key) {
+            return Ok(entry.objects.clone());
+        }
+
+        let objects: Arc<[T]> = list()?.into();
+        entries.push(Entry { key, generation, objects: objects.clone() });
+        Ok(objects)
+    }
+}

@@ -1,0 +1,32 @@
+//! `PLUGIN --batch`: one process answers many calls, for commands of `cnm` that visit every container of the host.
+//!
+//! A request is two lines: the `CNI_*` variables as a JSON object, and the configuration. The reply is one line: the
+//! exit status, a space, and what the plugin would print. The process keeps the kernel's long lists while they do not
+//! change, so a call takes the same time with any number of containers.
+
+use std::io::{self, BufRead, Write};
+
+use cni::json::{Json, Node};
+use cni::{Plugin, respond};
+
+/// The argument that selects this mode.
+pub const BATCH_ARGUMENT: &str = "--batch";
+
+/// Answers requests until stdin ends. `inherited` looks up the variables that a request does not have.
+pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<String>) -> io::Result<()> {
+    linux::cache_lists();
+    let mut lines = io::stdin().lock().split(b'\n');
+    while let (Some(variables), Some(configuration)) = (lines.next(), lines.next()) {
+        let variables = Json::parse(&variables?).map_err(|error| io::Error::other(error.to_string()))?;
+        let variable = |name: &str| match Node::root(&variables).string(name) {
+            Ok(Some(value)) => Some(value.to_owned()),
+            _ => inherited(name),
+        };
+
+        let mut configuration = configuration?;
+        let reply = respond(plugin, &variable, &mut || Ok(std::mem::take(&mut configuration)));
+        // In JSON, a line end is only white space.
+        io::stdout().write_all(format!("{} {}\n", reply.exit, reply.stdout.replace('\n', " ")).as_bytes())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! The progress of a long command: loops count their steps, and the command may show them on its terminal.
+
+use std::io::{self, IsTerminal, Write};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// Shorter commands show nothing.
+const DELAY: Duration = Duration::from_secs(2);
+/// How often the line is written again.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Erases from the cursor to the end of the line.
+const ERASE: &str = "\x1b[K";
+
+/// The position of a loop.
+struct Position {
+    noun: &'static str,
+    step: usize,
+    steps: usize,
+}
+
+/// The loops that are running, the outermost first.
+fn positions() -> MutexGuard<'static, Vec<Position>> {
+    static POSITIONS: Mutex<Vec<Position>> = Mutex::new(Vec::new());
+    POSITIONS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// An iterator whose position is a part of the progress.
+#[derive(Debug)]
+pub struct Counted<I> {
+    items: I,
+    depth: usize,
+}
+
+/// Counts the items of a loop. `noun` names one of them: `network 3 of 500`.
+pub fn count<I: ExactSizeIterator>(noun: &'static str, items: impl IntoIterator<IntoIter = I>) -> Counted<I> {
+    let (items, mut positions) = (items.into_iter(), positions());
+    positions.push(Position { noun, step: 0, steps: items.len() });
+    Counted { items, depth: positions.len() - 1 }
+}
+
+impl<I: Iterator> Iterator for Counted<I> {
+    type Item = I::Item;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let item = self.items.next()?;
+        if let Some(position) = positions().get_mut(self.depth) {
+            position.step += 1;
+        }
+        Some(item)
+    }
+}
+
+impl<I> Drop for Counted<I> {
+    fn drop(&mut self) {
+        positions().truncate(self.depth);
+    }
+}
+
+/// Shows the progress on stderr until it is dropped.
+#[derive(Debug)]
+pub struct Display(Option<(Sender<()>, JoinHandle<()>)>);
+
+/// Shows the progress after two seconds, if stderr is a terminal. Block signals before: a thread writes the line.
+#[must_use]
+pub fn show() -> Display {
+    if !io::stderr().is_terminal() || std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb") {
+        return Display(None);
+    }
+
+    let (stop, stopped) = mpsc::channel();
+    let write_lines = move || {
+        let mut pause = DELAY;
+        while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            let describe = |Position { noun, step, steps }: &Position| format!("{noun} {step} of {steps}");
+            write_line(&positions().iter().map(describe).collect::<Vec<_>>().join(", "));
+            pause = INTERVAL;
+        }
+        if pause == INTERVAL {
+            write_line("");
+        }
+    };
+    Display(thread::Builder::new().spawn(write_lines).ok().map(|thread| (stop, thread)))
+}
+
+/// The cursor stays at the beginning of the line, so that a warning overwrites it.
+fn write_line(text: &str) {
+    let _ = io::stderr().write_all(format!("{text}{ERASE}\r").as_bytes());
+}
+
+impl Drop for Display {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! `cnm repair --watch`, with the real plugins.
+
+use cnm_tests::{Firewalld, Sandbox, Watcher, eventually};
+use nix::sys::signal::Signal;
+
+use crate::repair::{NEW_FIREWALL, assert_works, connect};
+use crate::test_host::TestHost;
+
+/// Creates the network `web` on the bridge `web0`, with two containers.
+fn two_containers(host: &TestHost) -> [Sandbox; 2] {
+    host.cnm("network create --subnet 10.80.0.0/24 -o com.docker.network.bridge.name=web0 web");
+    [connect(host, "one", 8080), connect(host, "two", 8081)]
+}
+
+#[test]
+fn what_other_programs_delete_comes_back_and_is_logged() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    let containers = two_containers(&host);
+    let _servers = containers.each_ref().map(|container| container.echo_on(80));
+    let port = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
+    // What has happened before the start is found, too.
+    host.run("nft flush ruleset");
+    let watcher = Watcher::start(&host, "/run/conf");
+    watcher.wait_for("repaired 2 connections in web: ");
+
+    for (command, logged) in [
+        ("nft flush ruleset", "2 connections in web after nft deleted the table cnm (rules of the administrator are"),
+        ("nft flush map inet cnm ports4", "2 connections in web after nft deleted firewall rules: portmap (CHECK)"),
+        ("iptables -F", "in web after iptables deleted firewall rules"),
+        (NEW_FIREWALL, "in web after nft changed the firewall"),
+        ("nft flush chain inet filter forward", "in web after nft deleted firewall rules"),
+        ("sysctl -w net.ipv4.ip_forward=0", "in web after forwarding was switched off"),
+        ("ip link delete web0", "2 connections in web: bridge (CHECK): bridge web0"),
+        ("ip link set web0 down", "web0"),
+        ("ip address flush dev web0", "10.80.0.1/24"),
+        ("ip route delete 10.80.0.0/24 dev web0", "10.80.0."),
+        (&format!("ip link set {port} nomaster"), "1 connection in web"),
+        (&format!("ip link set {port} down"), "1 connection in web"),
+    ] {
+        let lines = watcher.log().len();
+        host.run(command);
+        let line = watcher.wait_for_after(lines, "repaired ");
+        assert!(line.contains(logged), "{command}: {line}");
+        assert_works(command, &host, &outside, &containers);
+        assert_eq!(watcher.log().len(), lines + 1, "{command}: {:#?}", watcher.log());
+    }
+
+    watcher.process.signal(Signal::SIGTERM);
+    assert!(!watcher.process.finish().status.success());
+}
+
+#[test]
+fn add_and_del_cause_no_repair_and_containers_keep_their_own_changes() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let containers = two_containers(&host);
+    host.cnm("network create -d overlay --subnet 10.70.0.0/16 shop");
+    let watcher = Watcher::start(&host, "/run/conf");
+    for number in 0..5 {
+        let _sandbox = connect(&host, &format!("short{number}"), 9000);
+        host.cnm(&format!("connect shop short{number}"));
+        host.cnm(&format!("disconnect shop short{number}"));
+        host.cnm(&format!("disconnect web short{number}"));
+    }
+
+    // Like a VPN client, whose packets must not leave by eth0 again.
+    containers[0].run("ip route delete default");
+    containers[0].run("ip link set eth0 address 02:00:00:00:00:01");
+    host.run("ip link delete web0");
+    watcher.wait_for("repaired 2 connections");
+    assert_eq!(watcher.log().len(), 2, "{:#?}", watcher.log());
+    assert_eq!(containers[0].run("ip route show default"), "");
+    assert!(containers[0].run("ip link show eth0").contains("02:00:00:00:00:01"));
+}
+
+#[test]
+fn a_failure_is_logged_once_and_tried_again() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    let containers = two_containers(&host);
+    let _servers = containers.each_ref().map(|container| container.echo_on(80));
+    let watcher = Watcher::start(&host, "/run/conf");
+
+    // Another kind of link has the bridge's name.
+    watcher.process.signal(Signal::SIGSTOP);
+    host.ip_batch(&["link delete web0", "link add web0 type veth peer name other"]);
+    watcher.process.signal(Signal::SIGCONT);
+    watcher.wait_for("cannot repair one (eth0) in network web, trying again: ");
+    watcher.wait_for("cannot repair two (eth0) in network web, trying again: ");
+    // The other plugins are not kept from their work.
+    host.run("nft flush ruleset");
+    eventually("the ports are published", || host.ruleset().mentions("8081").pop().ok_or_else(String::new));
+
+    host.run("ip link set web0 name not-web0");
+    watcher.wait_for("repaired ");
+    eventually("all is intact", || {
+        Some(host.cnm("repair -n")).filter(|text| text.starts_with('2')).ok_or_else(String::new)
+    });
+    assert_works("after the failure", &host, &outside, &containers);
+    let failures = watcher.log().into_iter().filter(|line| line.contains("cannot repair"));
+    assert_eq!(failures.count(), 2, "{:#?}", watcher.log());
+}
+
+mod others {
+    use super::*;
+
+    #[test]
+    fn containers_survive_a_reload_of_firewalld() {
+        let host = TestHost::new();
+        let outside = host.outside();
+        let _firewalld = Firewalld::start(&host);
+        host.run("firewall-cmd --zone=internal --add-source=10.81.0.0/24");
+        host.cnm("network create --subnet 10.81.0.0/24 office");
+        let _desk = host.sandbox("desk");
+        host.cnm("connect office desk");
+        assert_eq!(host.cnm("repair"), "1 connection is intact\n");
+        host.cnm("network rm --force office");
+        assert_eq!(host.run("firewall-cmd --get-zone-of-source=10.81.0.0/24"), "internal\n");
+
+        let containers = two_containers(&host);
+        let _servers = containers.each_ref().map(|container| container.echo_on(80));
+        let watcher = Watcher::start(&host, "/run/conf");
+        host.run("firewall-cmd --reload");
+        assert!(watcher.wait_for("repaired ").contains("is not in firewalld's zone trusted"));
+        assert_works("after the reload", &host, &outside, &containers);
+    }
+}
