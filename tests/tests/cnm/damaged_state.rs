@@ -34,7 +34,7 @@ fn no_damaged_file_blocks_the_removal_of_a_network() {
         host.cnm("prune");
         assert_eq!(host.saved_results().is_empty(), content.is_empty(), "others are kept for the administrator");
         host.cnm("network create --subnet 10.80.0.0/24 web");
-        host.cnm("connect web one -p 8080:80");
+        host.cnm(r#"connect web one --cap {"portMappings":[{"hostPort":8080,"containerPort":80}]}"#);
     }
 }
 

@@ -34,7 +34,8 @@ fn four_times_as_many_networks_cost_four_times_as_much() {
         for number in sandboxes.len()..networks {
             sandboxes.push(host.sandbox(&format!("c{number}")));
             host.cnm(&format!("create n{number}"));
-            host.cnm(&format!("connect n{number} c{number} -p {}:80", 8000 + number));
+            let ports = json!({"portMappings": [{"hostPort": 8000 + number, "containerPort": 80}]});
+            host.cnm(&format!("connect n{number} c{number} --cap {ports}"));
         }
         COMMANDS.map(|command| cost(&host, command))
     });

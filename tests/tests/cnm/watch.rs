@@ -122,7 +122,12 @@ mod others {
         let _servers = containers.each_ref().map(|container| container.echo_on(80));
         let watcher = Watcher::start(&host, "/run/conf");
         host.run("firewall-cmd --reload");
-        assert!(watcher.wait_for("repaired ").contains("is not in firewalld's zone trusted"));
+        let line = watcher.wait_for("repaired ");
+        assert!(line.contains("is not in firewalld's zone trusted"), "{line}");
         assert_works("after the reload", &host, &outside, &containers);
+
+        host.run("firewall-cmd --panic-on");
+        host.cnm("repair");
+        containers[0].assert_cannot_reach("198.51.100.2");
     }
 }

@@ -53,8 +53,9 @@ fn for_each_chain(nft: &mut Nft, accepts: &[ForwardAccept], each: EachChain<'_>)
         return Ok(());
     }
     let mut chains = ForwardChain::list(nft)?;
-    // Newer versions of firewalld refuse rules of others. Our subnets are in one of its zones.
-    chains.retain(|chain| chain.table != FIREWALLD && !chain.is_of_iptables());
+    // Newer versions of firewalld refuse rules of others. Our subnets are in one of its zones. Its second
+    // table, `firewalld_policy_drop`, is meant to drop everything: during a reload, and in panic mode.
+    chains.retain(|chain| !chain.table.name.starts_with(FIREWALLD.name) && !chain.is_of_iptables());
     for accept in accepts {
         for chain in chains.iter().filter(|chain| chain.sees(accept.family())) {
             let mut rules = nft.rules(chain.table, &chain.name)?;
