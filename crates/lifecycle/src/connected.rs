@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use cni::{Code, Error};
 use model::{Kernel, Link, Netns, Owner, SearchResult, network_group};
 
-/// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the alias to
-/// which endpoint they belong, from the moment when it has its addresses.
+/// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the
+/// alias to which endpoint they belong, from the moment when it has its addresses.
 ///
 /// # Errors
 /// When the kernel does not list all links.

@@ -1,9 +1,9 @@
 //! Published ports with the rules of the reference plugin. Each container has a chain in the table `nat`:
 //!
 //! ```text
-//! -A CNI-HOSTPORT-DNAT -p tcp -m comment --comment "dnat name: …" -m multiport --dports 8080 -j CNI-DN-6fa081a84f4feb16e3c81
-//! -A CNI-DN-6fa081a84f4feb16e3c81 -s 10.1.2.0/24 -p tcp -m tcp --dport 8080 -j CNI-HOSTPORT-SETMARK
-//! -A CNI-DN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.1.2.3:80
+//! -A CNI-HOSTPORT-DNAT -p tcp -m comment --comment "dnat name: …" -m multiport --dports 8080 -j
+//! CNI-DN-6fa081a84f4feb16e3c81 -A CNI-DN-6fa081a84f4feb16e3c81 -s 10.1.2.0/24 -p tcp -m tcp --dport 8080 -j
+//! CNI-HOSTPORT-SETMARK -A CNI-DN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.1.2.3:80
 //! ```
 //!
 //! In addition to the reference plugin, we drop packets with loopback addresses from other hosts, and leave those to
