@@ -7,21 +7,35 @@
 //! |---|---|
 //! | `control` | the requests of plugins; ends the process when no container is left |
 //! | `sandboxes` | opens and closes the sockets |
-//! | `listener` | receives questions, by UDP and TCP |
-//! | `message` | answers a question from the names of containers |
-//! | `networks` | the names of containers, from the files that plugins and `overlay-agent` write |
-//! | `forward` | asks other DNS servers |
+//! | `listener` | receives queries, by UDP and TCP |
+//! | `handler` | answers or forwards the queries of one sandbox or gateway |
+//! | `limit` | counts what each client uses |
+//! | `message` | parses queries and builds responses |
+//! | `lookup` | decides a query from the names of containers |
+//! | `network` | the containers of one network, by name and address |
+//! | `networks` | keeps them equal to the files that plugins and `overlay-agent` write |
+//! | `upstream` | the upstream servers, and the exchange with one of them |
+//! | `forward` | when each upstream server is asked, and which response counts |
+//! | `privileges` | drops the capabilities that are not needed |
 //! | `upgrade` | takes over the sockets of the resolver that ran before an upgrade |
 
 #![forbid(unsafe_code)]
 
 mod control;
 mod forward;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod handler;
+mod limit;
 mod listener;
+mod lookup;
 mod message;
+mod network;
 mod networks;
+mod privileges;
 mod sandboxes;
 mod upgrade;
+mod upstream;
 
 use std::fs::File;
 use std::io;
@@ -30,6 +44,7 @@ use std::time::{Duration, Instant};
 
 use dns::Directory;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use system::log;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use upgrade::Inherited;
@@ -57,7 +72,7 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            system::log::error(error);
+            log::error(error);
             ExitCode::FAILURE
         }
     }
@@ -85,6 +100,10 @@ fn run() -> io::Result<()> {
         return Ok(());
     }
 
+    // Before the first thread is started: each thread has its own capabilities.
+    if let Err(error) = privileges::drop_unneeded() {
+        log::warn(format!("cannot drop capabilities: {error}"));
+    }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
 }

@@ -1,161 +1,298 @@
-//! DNS messages (RFC 1035): answers questions for containers.
+//! DNS messages (RFC 1035): parses queries and builds responses.
+//!
+//! Only the header, the question and an OPT record are read, and no compression pointer is followed. So the time for a
+//! message does not depend on its length, and record types need not be known.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::rc::Rc;
+use std::net::IpAddr;
 
-use rand::seq::SliceRandom;
-use simple_dns::rdata::{A, AAAA, OPT, PTR, RData};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, ResourceRecord, TYPE};
-
-use crate::networks::{Address, Network};
-
-/// The longest answer by UDP, if the question does not say more.
-pub(crate) const UDP: usize = 512;
-/// The longest answer by UDP that is not split on its way. It is sent if the question accepts it (EDNS).
-const LONG_UDP: usize = 1232;
-/// The longest answer by TCP.
-pub(crate) const TCP: usize = 65_535;
 /// The length of the header.
 const HEADER: usize = 12;
-/// Bytes of a record before its data: name (a reference to the question), type, class, time to live, length.
+/// The longest query, in bytes. Only updates and key exchanges are longer than some hundred.
+const MAX_QUERY: usize = 16 << 10;
+/// The longest name in a message, and the longest of its labels.
+const MAX_NAME: usize = 255;
+const MAX_LABEL: u8 = 63;
+/// The longest response by UDP, if the query does not accept more.
+const PLAIN_UDP: u16 = 512;
+/// The longest response by UDP that is not fragmented on its way. It is sent if the query accepts it (EDNS).
+const LONG_UDP: u16 = 1232;
+/// The length of a record before its data: name (a pointer to the question), type, class, time to live, length.
 const RECORD: usize = 12;
-/// Answers are not stored: containers come and go.
-const TIME_TO_LIVE: u32 = 0;
+/// The length of an OPT record without options.
+const OPT_RECORD: usize = 11;
 
-/// What to do with a question.
+/// Bits of the flags in the header.
+const RESPONSE: u16 = 0x8000;
+const OPCODE: u16 = 0x7800;
+const AUTHORITATIVE: u16 = 0x0400;
+const TRUNCATED: u16 = 0x0200;
+const RECURSION_DESIRED: u16 = 0x0100;
+const RECURSION_AVAILABLE: u16 = 0x0080;
+const CHECKING_DISABLED: u16 = 0x0010;
+
+/// Record types.
+pub(crate) const A: u16 = 1;
+pub(crate) const PTR: u16 = 12;
+pub(crate) const AAAA: u16 = 28;
+const OPT: u16 = 41;
+/// All types, or all classes.
+pub(crate) const ANY: u16 = 255;
+/// The class of the Internet.
+const IN: u16 = 1;
+
+/// How a message is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// The response code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Rcode(u8);
+
+impl Rcode {
+    pub(crate) const NOERROR: Self = Self(0);
+    const FORMERR: Self = Self(1);
+    pub(crate) const SERVFAIL: Self = Self(2);
+    pub(crate) const NXDOMAIN: Self = Self(3);
+    const NOTIMP: Self = Self(4);
+    const REFUSED: Self = Self(5);
+    const BADVERS: Self = Self(16);
+
+    /// The code in the header of a response.
+    pub(crate) fn of(response: &[u8]) -> Self {
+        Self(response.get(3).map_or(Self::FORMERR.0, |flags| flags & 15))
+    }
+
+    /// Whether another server may know more.
+    pub(crate) const fn is_failure(self) -> bool {
+        matches!(self, Self::SERVFAIL | Self::NOTIMP | Self::REFUSED)
+    }
+}
+
+/// A record in the answer section of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Record<'a> {
+    /// A or AAAA.
+    Address(IpAddr),
+    /// PTR, with a valid domain name.
+    Name(&'a str),
+}
+
+/// Why a message is not handled.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
-    /// Send this answer.
-    Answer(Vec<u8>),
-    /// Ask another DNS server.
-    Forward,
-    /// It is no question.
-    Nothing,
+pub(crate) enum Invalid {
+    /// It is no query, so it gets no response.
+    NoQuery,
+    /// It gets this error response.
+    Rejected(Vec<u8>),
 }
 
-/// Answers a question from the names in `networks`.
-pub(crate) fn reply(message: &[u8], networks: &[Rc<Network>], longest: usize) -> Reply {
-    let is_question = message.get(2).is_some_and(|flags| flags & 0x80 == 0);
-    if message.len() < HEADER || !is_question {
-        return Reply::Nothing;
-    }
-    // What the library cannot read is no question for a container, and other servers may know it.
-    let Ok(packet) = Packet::parse(message) else { return Reply::Forward };
-    let [question] = packet.questions.as_slice() else { return Reply::Forward };
-    if !matches!(question.qclass, QCLASS::CLASS(CLASS::IN) | QCLASS::ANY) {
-        return Reply::Forward;
-    }
-    let name = question.qname.to_string().to_ascii_lowercase();
-    let records = match records(&name, question, networks) {
-        Some(records) => Ok(records),
-        None if networks.iter().any(|network| network.has_domain_of(&name)) => Err(RCODE::NameError),
-        None => return Reply::Forward,
-    };
-    answer(&packet, question, records, longest).map_or(Reply::Nothing, Reply::Answer)
+/// What the OPT record of a query says (RFC 6891).
+#[derive(Debug, Clone, Copy)]
+struct Edns {
+    udp_size: u16,
+    version: u8,
+    /// The bit DO, which a response repeats.
+    dnssec_ok: u8,
 }
 
-/// The records for a name. `None` if no container has it. A container without an address of the wanted family has no
-/// records.
-fn records<'a>(name: &str, question: &Question<'a>, networks: &[Rc<Network>]) -> Option<Vec<RData<'a>>> {
-    if let Some(address) = reverse_address(name) {
-        let name = networks.iter().find_map(|network| network.name_of(address))?;
-        let is_wanted = matches!(question.qtype, QTYPE::TYPE(TYPE::PTR) | QTYPE::ANY);
-        let record = Name::new(name).ok()?.into_owned();
-        return Some(is_wanted.then_some(RData::PTR(PTR(record))).into_iter().collect());
-    }
-    let mut found: Vec<Address> =
-        networks.iter().filter_map(|network| network.resolve(name)).flatten().copied().collect();
-    if found.is_empty() {
-        return None;
-    }
-    found.retain(|address| match question.qtype {
-        QTYPE::TYPE(TYPE::A) => address.ip.is_ipv4(),
-        QTYPE::TYPE(TYPE::AAAA) => address.ip.is_ipv6(),
-        QTYPE::ANY => true,
-        _ => false,
-    });
-    // Clients use the first address. So the containers of this host share the work, and the others follow.
-    found.shuffle(&mut rand::rng());
-    found.sort_by_key(|address| !address.is_local);
-    let record = |address: Address| match address.ip {
-        IpAddr::V4(ip) => RData::A(A::from(ip)),
-        IpAddr::V6(ip) => RData::AAAA(AAAA::from(ip)),
-    };
-    Some(found.into_iter().map(record).collect())
+/// A query with one question.
+#[derive(Debug)]
+pub(crate) struct Query {
+    message: Vec<u8>,
+    pub(crate) transport: Transport,
+    /// The name in lower case, without a final dot. `?` stands for each byte that no name of a container has.
+    pub(crate) name: String,
+    /// The record type.
+    pub(crate) kind: u16,
+    class: u16,
+    /// The position after the question.
+    question_end: usize,
+    edns: Option<Edns>,
 }
 
-/// Builds an answer. If it is too long, it has as many records as fit, and the container asks again by TCP.
-fn answer(
-    packet: &Packet<'_>,
-    question: &Question<'_>,
-    records: Result<Vec<RData<'_>>, RCODE>,
-    longest: usize,
-) -> Option<Vec<u8>> {
-    let mut answer = Packet::new_reply(packet.id());
-    answer.set_flags(PacketFlag::RECURSION_AVAILABLE | PacketFlag::AUTHORITATIVE_ANSWER);
-    if packet.has_flags(PacketFlag::RECURSION_DESIRED) {
-        answer.set_flags(PacketFlag::RECURSION_DESIRED);
-    }
-    answer.questions.push(question.clone());
-    let mut longest = longest;
-    if let Some(options) = packet.opt() {
-        if longest < TCP {
-            longest = usize::from(options.udp_packet_size).clamp(UDP, LONG_UDP);
-        }
-        *answer.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: LONG_UDP as u16, version: 0 });
-    }
-    match records {
-        Err(code) => *answer.rcode_mut() = code,
-        Ok(mut records) => {
-            let left = longest.saturating_sub(answer.build_bytes_vec_compressed().ok()?.len());
-            let length = records.iter().map(|record| RECORD + if matches!(record, RData::A(_)) { 4 } else { 16 }).max();
-            let most = length.map_or(0, |length| left / length);
-            if records.len() > most && !matches!(records.first(), Some(RData::PTR(_))) {
-                records.truncate(most);
-                answer.set_flags(PacketFlag::TRUNCATION);
+impl Query {
+    /// Parses a message. Its size and its counts are checked first.
+    pub(crate) fn parse(message: &[u8], transport: Transport) -> Result<Self, Invalid> {
+        let flags = read_u16(message, 2).filter(|flags| flags & RESPONSE == 0 && message.len() >= HEADER);
+        let flags = flags.ok_or(Invalid::NoQuery)?;
+        let query = has_plausible_counts(message, flags).then(|| Self::parse_question(message, transport)).flatten();
+        match query {
+            None => Err(Invalid::Rejected(start_response(message, Rcode::FORMERR, 0))),
+            Some(query) if query.edns.is_some_and(|edns| edns.version != 0) => {
+                Err(Invalid::Rejected(query.response(Rcode::BADVERS, &[])))
             }
-            let record = |data| ResourceRecord::new(question.qname.clone(), CLASS::IN, TIME_TO_LIVE, data);
-            answer.answers.extend(records.into_iter().map(record));
+            Some(query) => Ok(query),
         }
     }
-    answer.build_bytes_vec_compressed().ok()
-}
 
-/// The address in a name for reverse lookups: `2.0.1.10.in-addr.arpa`, or 32 digits and `ip6.arpa`.
-fn reverse_address(name: &str) -> Option<IpAddr> {
-    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
-        let octets: Vec<u8> = octets.rsplit('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
-        return <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into());
+    fn parse_question(message: &[u8], transport: Transport) -> Option<Self> {
+        let (name, name_end) = read_name(message)?;
+        let (kind, class) = (read_u16(message, name_end)?, read_u16(message, name_end + 2)?);
+        let question_end = name_end + 4;
+
+        let edns = match message[question_end..] {
+            [0, 0, kind, high, low, _, version, flags, _, _, _, ..]
+                if u16::from(kind) == OPT && message[6..10] == [0; 4] && message[10..HEADER] != [0; 2] =>
+            {
+                Some(Edns { udp_size: u16::from_be_bytes([high, low]), version, dnssec_ok: flags & 0x80 })
+            }
+            _ => None,
+        };
+        Some(Self { message: message.to_vec(), transport, name, kind, class, question_end, edns })
     }
-    let digits = name.strip_suffix(".ip6.arpa")?;
-    let digits = digits.rsplit('.').map(|digit| (digit.len() == 1).then_some(digit)).collect::<Option<String>>()?;
-    (digits.len() == 32)
-        .then(|| u128::from_str_radix(&digits, 16).ok())
-        .flatten()
-        .map(|bits| Ipv6Addr::from(bits).into())
-}
 
-/// The answer "server failure" to a question: the servers do not answer, or the network is internal.
-pub(crate) fn failure(question: &[u8]) -> Option<Vec<u8>> {
-    let packet = Packet::parse(question).ok()?;
-    let mut answer = Packet::new_reply(packet.id());
-    answer.set_flags(PacketFlag::RECURSION_AVAILABLE);
-    if packet.has_flags(PacketFlag::RECURSION_DESIRED) {
-        answer.set_flags(PacketFlag::RECURSION_DESIRED);
+    /// Whether it asks for records of the class IN. Other messages, like updates, concern no container.
+    pub(crate) fn is_standard(&self) -> bool {
+        read_u16(&self.message, 2).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
     }
-    answer.questions = packet.questions;
-    *answer.rcode_mut() = RCODE::ServerFailure;
-    answer.build_bytes_vec_compressed().ok()
+
+    /// The id that the client has chosen.
+    pub(crate) fn id(&self) -> [u8; 2] {
+        [self.message[0], self.message[1]]
+    }
+
+    /// The message with another id.
+    pub(crate) fn with_id(&self, id: [u8; 2]) -> Vec<u8> {
+        [&id, &self.message[2..]].concat()
+    }
+
+    /// The longest response by UDP that the client accepts.
+    pub(crate) fn udp_size(&self) -> u16 {
+        self.edns.map_or(PLAIN_UDP, |edns| edns.udp_size.max(PLAIN_UDP))
+    }
+
+    fn max_response(&self) -> usize {
+        match self.transport {
+            Transport::Udp => self.udp_size().min(LONG_UDP).into(),
+            Transport::Tcp => u16::MAX.into(),
+        }
+    }
+
+    /// More addresses than fit into a response.
+    pub(crate) fn too_many_addresses(&self) -> usize {
+        self.max_response() / (RECORD + 4)
+    }
+
+    /// Builds a response. If it is too long, it has as many records as fit, and the client asks again by TCP.
+    pub(crate) fn response(&self, rcode: Rcode, records: &[Record<'_>]) -> Vec<u8> {
+        let mut response = start_response(&self.message, rcode, 1);
+        response.extend(&self.message[HEADER..self.question_end]);
+
+        let room = self.max_response() - self.edns.map_or(0, |_| OPT_RECORD);
+        let mut count = 0u16;
+        for record in records {
+            let before = response.len();
+            write_record(&mut response, record);
+            if response.len() > room {
+                response.truncate(before);
+                response[2] |= TRUNCATED.to_be_bytes()[0];
+                break;
+            }
+            count += 1;
+        }
+        response[6..8].copy_from_slice(&count.to_be_bytes());
+
+        if let Some(edns) = self.edns {
+            response[11] = 1;
+            response.push(0);
+            response.extend([OPT.to_be_bytes(), LONG_UDP.to_be_bytes()].as_flattened());
+            response.extend([rcode.0 >> 4, 0, edns.dnssec_ok, 0, 0, 0]);
+        }
+        response
+    }
+
+    /// Converts a message of an upstream server, to which the query was sent with `id`, into the response for the
+    /// client. `None` if it is not the response to this query.
+    pub(crate) fn accept_response(&self, id: [u8; 2], mut message: Vec<u8>) -> Option<Vec<u8>> {
+        let flags = read_u16(&message, 2)?;
+        if message.len() < HEADER || message[..2] != id || flags & RESPONSE == 0 {
+            return None;
+        }
+
+        let name_end = self.question_end - 4;
+        let is_for_question = match read_u16(&message, 4)? {
+            // Some servers send only the header with an error, with the bit TC, or for an update.
+            0 => message[6..8] == [0; 2],
+            1 => {
+                message.get(HEADER..name_end)?.eq_ignore_ascii_case(&self.message[HEADER..name_end])
+                    && message.get(name_end..self.question_end)? == &self.message[name_end..self.question_end]
+            }
+            _ => false,
+        };
+        message[..2].copy_from_slice(&self.id());
+        is_for_question.then_some(message)
+    }
 }
 
-/// Whether a message of another server is the answer to a question.
-pub(crate) fn is_answer_to(message: &[u8], question: &[u8]) -> bool {
-    message.len() >= HEADER && message[..2] == question[..2] && message[2] & 0x80 != 0
+/// Whether a message has the size and the numbers of records of a query.
+fn has_plausible_counts(message: &[u8], flags: u16) -> bool {
+    let [questions, answers, authorities, additionals] = [4, 6, 8, 10].map(|at| read_u16(message, at).unwrap_or(0));
+    // A zone transfer has a SOA record, and any query may have OPT and TSIG. Updates have more records.
+    let has_few_records = answers == 0 && authorities <= 1 && additionals <= 2;
+    message.len() <= MAX_QUERY && questions == 1 && (has_few_records || flags & OPCODE != 0)
 }
 
-/// Whether another server may know more: the answer is "server failure", "not implemented" or "refused".
-pub(crate) fn has_failed(answer: &[u8]) -> bool {
-    matches!(answer[3] & 15, 2 | 4 | 5)
+fn read_u16(message: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]))
+}
+
+/// Reads the name of the question. Also returns the position after it. The first name cannot be compressed.
+fn read_name(message: &[u8]) -> Option<(String, usize)> {
+    let mut name = String::with_capacity(64);
+    let mut at = HEADER;
+    loop {
+        let length = *message.get(at)?;
+        let label = message.get(at + 1..at + 1 + usize::from(length))?;
+        at += 1 + label.len();
+        if length > MAX_LABEL || at - HEADER > MAX_NAME {
+            return None;
+        }
+        if label.is_empty() {
+            name.pop();
+            return Some((name, at));
+        }
+        // A dot inside a label must not look like the end of the label.
+        let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'.';
+        name.extend(label.iter().map(|&byte| if is_plain(byte) { byte.to_ascii_lowercase().into() } else { '?' }));
+        name.push('.');
+    }
+}
+
+/// The header of the response to a message that has a header.
+fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
+    let repeated = read_u16(query, 2).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
+    let authority = if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) { AUTHORITATIVE } else { 0 };
+    let flags = RESPONSE | RECURSION_AVAILABLE | repeated | authority | u16::from(rcode.0 & 15);
+
+    let mut response = Vec::with_capacity(PLAIN_UDP.into());
+    response.extend(&query[..2]);
+    response.extend([flags, questions, 0, 0, 0].map(u16::to_be_bytes).as_flattened());
+    response
+}
+
+/// Appends a record for the name of the question. Its time to live is 0, because containers come and go.
+fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
+    const POINTER_TO_QUESTION: u16 = 0xc000 | HEADER as u16;
+    let (kind, length) = match record {
+        Record::Address(IpAddr::V4(_)) => (A, 4),
+        Record::Address(IpAddr::V6(_)) => (AAAA, 16),
+        Record::Name(name) => (PTR, name.len() as u16 + 2),
+    };
+    response.extend([POINTER_TO_QUESTION, kind, IN, 0, 0, length].map(u16::to_be_bytes).as_flattened());
+
+    match record {
+        Record::Address(IpAddr::V4(ip)) => response.extend(ip.octets()),
+        Record::Address(IpAddr::V6(ip)) => response.extend(ip.octets()),
+        Record::Name(name) => {
+            for label in name.split('.').chain([""]) {
+                response.push(label.len() as u8);
+                response.extend(label.as_bytes());
+            }
+        }
+    }
 }
 
 #[cfg(test)]

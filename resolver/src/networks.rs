@@ -1,252 +1,268 @@
-//! What is known about networks: the names of their containers, and the DNS servers for other names.
+//! Keeps the networks equal to their files. Only the files that have changed are read again.
+//!
+//! Changes are found by stat(2) when a query arrives. inotify would need the same scan for when its queue overflows,
+//! and a user has only few instances.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use dns::{Directory, NetworkFile};
-use nix::net::if_::if_nametoindex;
 
-/// The port of DNS.
-const PORT: u16 = 53;
-const RESOLV_CONF: &str = "/etc/resolv.conf";
+use crate::network::Network;
 
-/// Two changes of a directory within this time can have the same time stamp.
+/// Two changes within this time can have the same time stamp.
 const TIME_STAMP: Duration = Duration::from_millis(20);
+/// The pause after a refresh is this multiple of its duration, so that changes take at most 4 % of the time.
+const PAUSE_FACTOR: u32 = 24;
+/// The shortest and the longest of these pauses.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// What changes when a file is replaced: its inode and the time of the change.
-type Version = (u64, SystemTime);
-/// The versions of a network's file, and of the directory with its containers on other hosts.
-type Versions = (Version, Option<Version>);
-
-/// The containers of a network by name and address.
-#[derive(Debug, Default)]
-pub(crate) struct Network {
-    /// In lower case.
-    name: String,
-    /// Only names of containers are resolved.
-    internal: bool,
-    /// The host's addresses in the network.
-    pub(crate) servers: BTreeSet<IpAddr>,
-    /// The DNS servers for other names.
-    forward: Vec<IpAddr>,
-    names: HashMap<String, Vec<Address>>,
-    /// The first name of each container.
-    reverse: HashMap<IpAddr, String>,
-    /// The domains of the containers' names, for example `dns.podman`.
-    domains: HashSet<String>,
-}
-
-/// An address of a container.
+/// What changes when a file or a directory is changed or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Address {
-    pub(crate) ip: IpAddr,
-    /// Whether the container is on this host.
-    pub(crate) is_local: bool,
+pub(crate) struct Version {
+    inode: u64,
+    size: u64,
+    modified: Option<SystemTime>,
+    /// The next change may get the same time stamp. So the version changes once more when that time has passed.
+    is_recent: bool,
 }
 
-impl Network {
-    pub(crate) fn new(name: &str, file: &NetworkFile, internal: bool) -> Self {
-        let mut network = Self {
-            name: name.to_ascii_lowercase(),
-            internal,
-            servers: file.servers.clone(),
-            forward: file.forward.clone(),
-            ..Self::default()
-        };
-        for container in file.containers() {
-            for ip in &container.addresses {
-                let address = Address { ip: *ip, is_local: container.is_local };
-                for name in &container.names {
-                    network.names.entry(name.to_ascii_lowercase()).or_default().push(address);
-                }
-                network.reverse.extend(container.names.first().map(|name| (*ip, format!("{name}.{}", network.name))));
-            }
-            // `web.dns.podman` is in the domain `dns.podman`, because the container also has the name `web`.
-            for (host, domain) in container.names.iter().filter_map(|name| name.split_once('.')) {
-                if !network.domains.contains(domain) && container.names.iter().any(|name| name == host) {
-                    network.domains.insert(domain.to_owned());
-                }
-            }
-        }
-        network
+impl Version {
+    /// The version of the file at a path. `None` if it does not exist.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        fs::metadata(path).ok().as_ref().map(Self::new)
     }
 
-    /// The addresses of a name. `None` if the network does not have it.
-    pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
-        let short = || name.strip_suffix(&self.name)?.strip_suffix('.');
-        self.names.get(name).or_else(|| self.names.get(short()?)).map(Vec::as_slice)
-    }
-
-    /// The name of a container, with that of the network.
-    pub(crate) fn name_of(&self, address: IpAddr) -> Option<&str> {
-        self.reverse.get(&address).map(String::as_str)
-    }
-
-    /// Whether a name is in the domain of the network's containers. Nobody else knows it.
-    pub(crate) fn has_domain_of(&self, name: &str) -> bool {
-        let mut domain = name;
-        while let Some((_, rest)) = domain.split_once('.') {
-            domain = rest;
-            if self.domains.contains(domain) {
-                return true;
-            }
-        }
-        false
+    fn new(metadata: &Metadata) -> Self {
+        let modified = metadata.modified().ok();
+        let is_recent = modified.and_then(|time| time.elapsed().ok()).is_some_and(|age| age < TIME_STAMP);
+        Self { inode: metadata.ino(), size: metadata.len(), modified, is_recent }
     }
 }
 
-/// The networks of this host, and its DNS servers. Each file is read again when it has changed.
+/// The lines of the containers in a file, as the index has them.
+#[derive(Debug, Default)]
+struct IndexedFile {
+    version: Option<Version>,
+    lines: String,
+}
+
+/// A network and the files from which it was read.
+#[derive(Debug)]
+struct WatchedNetwork {
+    network: Rc<Network>,
+    /// The file with the settings and the containers of this host.
+    local: IndexedFile,
+    /// The version of the directory with the files of other hosts.
+    hosts_version: Option<Version>,
+    hosts: HashMap<OsString, IndexedFile>,
+    /// Until then, the files are not examined. `None` if a plugin has reported a change.
+    fresh_until: Option<Instant>,
+}
+
+/// The networks of this host.
 #[derive(Debug)]
 pub(crate) struct Networks {
     directory: Directory,
-    known: RefCell<HashMap<String, (Versions, Rc<Network>)>>,
-    resolv_conf: RefCell<(Option<Version>, Vec<SocketAddr>)>,
+    /// By the names of their files.
+    watched: RefCell<HashMap<String, WatchedNetwork>>,
 }
 
 impl Networks {
     pub(crate) fn new(directory: Directory) -> Self {
-        Self { directory, known: RefCell::default(), resolv_conf: RefCell::default() }
+        Self { directory, watched: RefCell::default() }
+    }
+
+    /// Makes the next use of each network examine its files, and forgets the networks that were removed.
+    pub(crate) fn expire(&self) {
+        let names = self.directory.list_networks().unwrap_or_default();
+        self.watched.borrow_mut().retain(|name, watched| {
+            watched.fresh_until = None;
+            names.contains(name)
+        });
     }
 
     /// The network with this file name. `None` if it has no containers on this host.
     pub(crate) fn get(&self, name: &str) -> Option<Rc<Network>> {
-        let paths = self.directory.network_paths(name);
-        let found = paths.iter().zip([false, true]).find_map(|(path, internal)| Some((path, version(path)?, internal)));
-        let Some((path, file, internal)) = found else {
-            self.known.borrow_mut().remove(name);
-            return None;
-        };
-        let remote = version(&self.directory.hosts_of(name));
-        let mut known = self.known.borrow_mut();
-        if let Some((_, network)) = known.get(name).filter(|(known, _)| *known == (file, remote)) {
-            return Some(Rc::clone(network));
+        let (mut all, start) = (self.watched.borrow_mut(), Instant::now());
+        if let Some(watched) = all.get(name).filter(|watched| watched.fresh_until.is_some_and(|end| start < end)) {
+            return Some(Rc::clone(&watched.network));
         }
-        // If the directory has just changed, the next change may not be visible, so it is read again for the next
-        // question.
-        let is_settled = remote.is_none_or(|(_, time)| time.elapsed().is_ok_and(|age| age > TIME_STAMP));
-        let text = fs::read_to_string(path).ok()? + &self.directory.remote_lines(name);
-        let network = Rc::new(Network::new(name, &NetworkFile::parse(&text), internal));
-        if is_settled {
-            known.insert(name.to_owned(), ((file, remote), Rc::clone(&network)));
-        }
+
+        let mut watched = all.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
+        watched.refresh_local(&self.directory, name)?;
+        watched.refresh_hosts(&self.directory.hosts_of(name));
+        let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+        watched.fresh_until = Some(Instant::now() + pause);
+
+        let network = Rc::clone(&watched.network);
+        all.insert(name.to_owned(), watched);
         Some(network)
     }
 
-    /// The networks with these file names.
+    /// The networks with these file names, in the order in which they are searched. As in Docker, internal ones come
+    /// last, and then the name decides.
     pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<Network>> {
-        names.iter().filter_map(|name| self.get(name)).collect()
-    }
-
-    /// The DNS servers for other names than those of containers: those of the first network that has some, or those of
-    /// the host. None if all networks are internal.
-    pub(crate) fn servers(&self, networks: &[Rc<Network>]) -> Vec<SocketAddr> {
-        let mut outside = networks.iter().filter(|network| !network.internal).peekable();
-        if outside.peek().is_none() {
-            return Vec::new();
-        }
-        match outside.find(|network| !network.forward.is_empty()) {
-            Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, PORT)).collect(),
-            None => self.host_servers(),
-        }
-    }
-
-    fn host_servers(&self) -> Vec<SocketAddr> {
-        let current = version(Path::new(RESOLV_CONF));
-        let mut known = self.resolv_conf.borrow_mut();
-        if known.0 != current || known.1.is_empty() {
-            let text = fs::read(RESOLV_CONF).unwrap_or_default();
-            *known = (current, parse_resolv_conf(&String::from_utf8_lossy(&text)));
-        }
-        known.1.clone()
+        let mut networks: Vec<Rc<Network>> = names.iter().filter_map(|name| self.get(name)).collect();
+        networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
+        networks
     }
 }
 
-fn version(path: &Path) -> Option<Version> {
-    let data = fs::metadata(path).ok()?;
-    Some((data.ino(), data.modified().ok()?))
+impl WatchedNetwork {
+    fn new(name: &str) -> Self {
+        let (network, local) = (Rc::new(Network::new(name)), IndexedFile::default());
+        Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
+    }
+
+    /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
+    fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
+        let mut paths = directory.network_paths(name).into_iter().zip([false, true]);
+        let (version, path, internal) =
+            paths.find_map(|(path, internal)| Some((Version::of(&path)?, path, internal)))?;
+        // After a plugin's request, even a change with the same time stamp must be visible.
+        let may_be_hidden = version.is_recent && self.fresh_until.is_none();
+        if self.local.version == Some(version) && self.network.internal == internal && !may_be_hidden {
+            return Some(());
+        }
+
+        let text = fs::read_to_string(path).ok()?;
+        let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
+        let settings = NetworkFile::parse(first_line);
+        let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
+
+        let network = Rc::make_mut(&mut self.network);
+        (network.servers, network.forward) = (settings.servers, settings.forward);
+        (network.internal, network.domain) = (internal, domain.filter(|domain| !domain.is_empty()));
+        network.replace_containers(&self.local.lines, lines);
+        self.local = IndexedFile { version: Some(version), lines: lines.to_owned() };
+        Some(())
+    }
+
+    /// Reads the files of other hosts that have changed. They are replaced by rename(2), which changes the directory.
+    fn refresh_hosts(&mut self, directory: &Path) {
+        let version = Version::of(directory);
+        if version == self.hosts_version {
+            return;
+        }
+        self.hosts_version = version;
+
+        let network = Rc::make_mut(&mut self.network);
+        let capacity = self.hosts.len();
+        let mut deleted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            // A file that is replaced during the listing can be listed twice.
+            let mut file = deleted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
+            file.refresh(entry.metadata().ok().as_ref().map(Version::new), || entry.path(), network);
+            self.hosts.insert(name, file);
+        }
+
+        // It can also be missing in the listing.
+        for (name, mut file) in deleted {
+            let path = directory.join(&name);
+            file.refresh(Version::of(&path), || path, network);
+            if file.version.is_some() {
+                self.hosts.insert(name, file);
+            }
+        }
+    }
 }
 
-/// The servers in `/etc/resolv.conf`. Without any, the host itself is asked, see resolv.conf(5).
-fn parse_resolv_conf(text: &str) -> Vec<SocketAddr> {
-    let servers = text.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        (words.next() == Some("nameserver")).then_some(words.next()).flatten().and_then(parse_server)
-    });
-    let servers: Vec<SocketAddr> = servers.collect();
-    if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers }
-}
-
-/// An address like `192.0.2.53`, or `fe80::1%eth0` with the interface by which it is reached.
-fn parse_server(text: &str) -> Option<SocketAddr> {
-    let Some((address, interface)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
-    };
-    let scope = interface.parse().ok().or_else(|| if_nametoindex(interface).ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
+impl IndexedFile {
+    /// Reads the file if it has another version, and updates the index. A deleted file has no lines.
+    fn refresh(&mut self, version: Option<Version>, path: impl FnOnce() -> PathBuf, network: &mut Network) {
+        if version != self.version {
+            let lines = fs::read_to_string(path()).unwrap_or_default();
+            network.replace_containers(&self.lines, &lines);
+            *self = Self { version, lines };
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use cnm_tests::Host;
+    use std::net::IpAddr;
+
+    use cnm_tests::{Host, eventually};
     use dns::RemoteEntry;
 
     use super::*;
 
-    const FILE: &str = "10.1.0.1,fd00::1\n\
-        c0ffee 10.1.0.2 fd00::2 web,Db,c0ffee,web.dns.podman,db.dns.podman,c0ffee.dns.podman,a9bcd915bbe82469\n\
-        beef 10.1.0.3  web,beef,beef.dns.podman,f55741b053c40991\n\
-        @192.0.2.2/cafe 10.1.2.2  web,cafe\n";
+    /// Runs a test with the network `web`, which has no containers.
+    fn with_network(test: impl FnOnce(&Directory, &Networks) + Send) {
+        Host::new().enter(|| {
+            let directory = Directory::unlocked();
+            directory.create().unwrap();
+            fs::write(&directory.network_paths("web")[0], "10.1.0.1\n").unwrap();
+            test(&directory, &Networks::new(Directory::unlocked()));
+        });
+    }
 
-    #[test]
-    fn names_are_found_with_and_without_domain_and_network() {
-        let network = Network::new("Shop", &NetworkFile::parse(FILE), false);
-        for name in ["db", "db.dns.podman", "db.shop", "c0ffee"] {
-            assert_eq!(network.resolve(name).map(<[_]>::len), Some(2), "{name}");
-        }
-        assert_eq!(network.resolve("web").map(<[_]>::len), Some(4));
-        for name in ["a9bcd915bbe82469", "shop", "dbshop", "db.other", ""] {
-            assert_eq!(network.resolve(name), None, "{name}");
-        }
-        assert_eq!(network.name_of("10.1.0.2".parse().unwrap()), Some("web.shop"));
-        assert_eq!(network.name_of("10.1.0.9".parse().unwrap()), None);
-        for (name, expected) in
-            [("x.dns.podman", true), ("a.x.dns.podman", true), ("dns.podman", false), ("x.podman", false)]
-        {
-            assert_eq!(network.has_domain_of(name), expected, "{name}");
-        }
+    fn db(host: u8, number: u8) -> RemoteEntry {
+        let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, 2, number].into()]);
+        RemoteEntry { host, id: "one".into(), addresses, names: vec!["db".into()] }
+    }
+
+    #[track_caller]
+    fn assert_db_has(networks: &Networks, numbers: &[u8]) {
+        let expected: Vec<IpAddr> = numbers.iter().map(|number| [10, 1, 2, *number].into()).collect();
+        eventually(&format!("db has {expected:?}"), || {
+            let network = networks.get("web").unwrap();
+            let ips: Vec<IpAddr> = network.resolve("db").into_iter().flatten().map(|address| address.ip).collect();
+            if ips == expected { Ok(()) } else { Err(format!("{ips:?}")) }
+        });
     }
 
     #[test]
     fn names_of_other_hosts_are_right_after_each_of_many_changes() {
-        Host::new().enter(|| {
-            let directory = Directory::unlocked();
-            fs::create_dir_all(directory.networks()).unwrap();
-            fs::write(&directory.network_paths("web")[0], "10.1.0.1\n").unwrap();
-            let networks = Networks::new(Directory::unlocked());
-            for number in 2..100 {
-                let ip = IpAddr::from([10, 1, 2, number]);
-                let host = [192, 0, 2, 2].into();
-                let entry = RemoteEntry { host, id: "one".into(), addresses: vec![ip], names: vec!["db".into()] };
-                directory.set_remote("web", &[entry], |_| false).unwrap();
-                assert_eq!(networks.get("web").unwrap().resolve("db"), Some(&[Address { ip, is_local: false }][..]));
+        with_network(|directory, networks| {
+            for number in 10..40 {
+                directory.set_remote("web", &[db(2, number)], |_| false).unwrap();
+                assert_db_has(networks, &[number]);
             }
         });
     }
 
     #[test]
-    fn resolv_conf_is_read_as_people_write_it() {
-        let servers = |text: &str| parse_resolv_conf(text).iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(
-            servers("# nameserver 1.1.1.1\r\n\tnameserver\t192.0.2.53 # office\r\nnameserver fd00::53\nnameserver x\n"),
-            ["192.0.2.53:53", "[fd00::53]:53"]
-        );
-        assert_eq!(servers("nameserver fe80::1%lo"), ["[fe80::1%1]:53"]);
-        assert_eq!(servers("search example\n"), ["127.0.0.1:53"]);
+    fn deleted_files_and_directories_take_their_names_with_them() {
+        with_network(|directory, networks| {
+            directory.set_remote("web", &[db(2, 7), db(3, 7)], |_| false).unwrap();
+            assert_db_has(networks, &[7, 7]);
+            directory.set_remote("web", &[db(3, 7)], |_| false).unwrap();
+            assert_db_has(networks, &[7]);
+            directory.remove_remote_except([]).unwrap();
+            assert_db_has(networks, &[]);
+            directory.set_remote("web", &[db(2, 8)], |_| false).unwrap();
+            assert_db_has(networks, &[8]);
+
+            fs::remove_file(&directory.network_paths("web")[0]).unwrap();
+            networks.expire();
+            assert!(networks.watched.borrow().is_empty() && networks.get("web").is_none());
+        });
+    }
+
+    #[test]
+    fn a_change_does_not_read_the_files_of_other_hosts() {
+        with_network(|directory, networks| {
+            directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
+            let file = fs::File::options().write(true).open(directory.hosts_of("web").join("192.0.2.2")).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            assert_db_has(networks, &[7]);
+
+            // Other content with the same version shows whether the file is read again.
+            std::os::unix::fs::FileExt::write_at(&file, b"9", "@192.0.2.2/one 10.1.2.".len() as u64).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            directory.change_remote("web", &[], &[db(3, 8)]).unwrap();
+            fs::write(&directory.network_paths("web")[0], "10.1.0.1\nc0ffee 10.1.2.1  db,tag\n").unwrap();
+            assert_db_has(networks, &[1, 7, 8]);
+        });
     }
 }

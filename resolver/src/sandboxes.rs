@@ -1,11 +1,11 @@
 //! The sockets in the sandboxes, and those on the host's addresses in the networks.
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixDatagram;
 use std::rc::Rc;
 
 use dns::{Directory, SandboxFile};
@@ -13,9 +13,11 @@ use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Netns};
 use netfilter::DnsRedirection;
 
+use crate::handler::{Handler, Place};
 use crate::listener::{Listener, Sockets};
 use crate::networks::Networks;
 use crate::upgrade::Inherited;
+use crate::upstream::Upstream;
 
 /// Where containers ask.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -33,6 +35,7 @@ const ABANDONED: u32 = 6;
 pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,
+    upstream: Rc<Upstream>,
     /// The file of each attachment.
     attachments: HashMap<String, SandboxFile>,
     /// By the inode of the network namespace.
@@ -50,8 +53,8 @@ struct OpenSandbox {
     is_visible: bool,
     /// How often no process was in it.
     abandoned: u32,
-    /// The file names of its networks.
-    networks: Rc<RefCell<Vec<String>>>,
+    /// Answers the queries of all its sockets.
+    handler: Rc<Handler>,
     /// The sockets. None if another program answers there.
     listeners: Vec<Listener>,
     /// The redirected addresses. `None` if the kernel cannot redirect them.
@@ -64,6 +67,7 @@ impl Sandboxes {
         Self {
             directory,
             networks,
+            upstream: Rc::default(),
             attachments: HashMap::new(),
             open: HashMap::new(),
             gateways: HashMap::new(),
@@ -86,6 +90,7 @@ impl Sandboxes {
 
     /// Opens and closes sockets as the files say. Returns what failed.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
+        self.networks.expire();
         self.close_deleted();
         let mut tags: BTreeSet<String> = self.attachments.keys().cloned().collect();
         match self.directory.list_sandboxes() {
@@ -100,6 +105,7 @@ impl Sandboxes {
 
     /// Opens or closes the sockets in the sandbox of one attachment. `peer` is the process that asks for it.
     pub(crate) fn update(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+        self.networks.expire();
         let updated = self.update_attachment(tag, peer);
         self.update_gateways();
         updated
@@ -113,12 +119,27 @@ impl Sandboxes {
         }
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
-        self.update_sandbox(&file, peer)
+        self.update_sandbox(&file, peer)?;
+        if peer.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
+    }
+
+    /// Removes the attachments of deleted sandboxes that had the inode of this one. The plugin that has sent the
+    /// request holds the lock of their files.
+    fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
+        let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
+        let mut earlier = self.attachments.extract_if(is_earlier);
+        earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag)).map_err(|error| error.to_string())
     }
 
     /// Opens or closes the sockets in a sandbox, so that they fit to all its attachments.
     fn update_sandbox(&mut self, file: &SandboxFile, peer: Option<i32>) -> Result<(), String> {
-        let is_same = |other: &&SandboxFile| other.inode == file.inode;
+        // Sockets keep their namespace and its inode, so the file is that of an earlier sandbox.
+        let open = self.open.get(&file.inode);
+        if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
+            return Err(format!("{} does not exist any more", file.path));
+        }
+
+        let is_same = |other: &&SandboxFile| other.has_same_netns(file);
         let mut networks: Vec<String> =
             self.attachments.values().filter(is_same).map(|attachment| attachment.network.clone()).collect();
         networks.sort();
@@ -137,14 +158,15 @@ impl Sandboxes {
         let redirected: BTreeSet<IpAddr> = std::iter::once(IpAddr::V4(RESOLVER)).chain(servers).collect();
         // Without sockets, it is opened again: the other DNS server may have ended.
         if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
-            *open.networks.borrow_mut() = networks;
+            open.handler.set_networks(networks);
             let Some(known) = &mut open.redirected else { return Ok(()) };
             // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
             redirect(&path, &redirected)?;
             *known = redirected;
             return Ok(());
         }
-        let open = OpenSandbox::open(file, &path, redirected, networks, &self.networks, &mut self.inherited)?;
+        let handler = Handler::new(Place::Sandbox, networks, &self.networks, &self.upstream);
+        let open = OpenSandbox::open(file, &path, redirected, handler, &mut self.inherited)?;
         self.open.insert(file.inode, open);
         Ok(())
     }
@@ -163,7 +185,8 @@ impl Sandboxes {
             if let Some(listener) = self.gateways.get(&address) {
                 listener.set_networks(names);
             } else if let Ok(sockets) = Sockets::bind(SocketAddr::new(address, DNS_PORT), &mut self.inherited)
-                && let Ok(listener) = sockets.listen(Rc::new(RefCell::new(names)), &self.networks)
+                && let Ok(listener) =
+                    sockets.listen(Handler::new(Place::Gateway, names, &self.networks, &self.upstream))
             {
                 self.gateways.insert(address, listener);
             }
@@ -207,11 +230,9 @@ impl OpenSandbox {
         file: &SandboxFile,
         path: &str,
         addresses: BTreeSet<IpAddr>,
-        networks: Vec<String>,
-        all: &Rc<Networks>,
+        handler: Rc<Handler>,
         inherited: &mut Inherited,
     ) -> Result<Self, String> {
-        let networks = Rc::new(RefCell::new(networks));
         let mut open_sockets = || in_sandbox(path, || open_sockets(&addresses, inherited));
         let mut opened = open_sockets()?;
         if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
@@ -221,11 +242,11 @@ impl OpenSandbox {
         let failed = |error| format!("cannot listen on {RESOLVER} in {}: {error}", file.path);
         let (sockets, is_redirected) = opened.map_err(failed)?;
         let redirected = is_redirected.then_some(addresses);
-        let listen = |sockets: Sockets| sockets.listen(Rc::clone(&networks), all);
+        let listen = |sockets: Sockets| sockets.listen(Rc::clone(&handler));
         let listeners = sockets.into_iter().map(listen).collect::<io::Result<_>>();
         let listeners = listeners.map_err(|error| format!("cannot use the sockets in {}: {error}", file.path))?;
         let (file, is_visible) = (file.clone(), file.is_at(&file.path));
-        Ok(Self { file, is_visible, abandoned: 0, networks, listeners, redirected })
+        Ok(Self { file, is_visible, abandoned: 0, handler, listeners, redirected })
     }
 }
 
@@ -234,10 +255,14 @@ impl OpenSandbox {
 fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
     let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));
-    known.or_else(|| {
+    let path = known.or_else(|| {
         let processes = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
         processes.map(|process| format!("/proc/{process}/ns/net")).find(|path| file.is_at(path))
-    })
+    })?;
+
+    // A later namespace can have the same inode, and even the same path.
+    let cookie = in_sandbox(&path, || linux::netns_cookie(UnixDatagram::unbound().ok()?.as_fd()));
+    (!file.has_other_cookie(cookie.unwrap_or_default())).then_some(path)
 }
 
 /// Opens the sockets in the network namespace of this thread. Also returns whether questions to `addresses` are

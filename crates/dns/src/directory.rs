@@ -86,6 +86,11 @@ impl Directory {
         self.root.join("sandboxes")
     }
 
+    /// The directory with a file for each network that has its domain.
+    fn domains(&self) -> PathBuf {
+        self.root.join("domains")
+    }
+
     /// The directory with the containers on other hosts. It has a directory for each overlay, with a file for each
     /// host.
     pub(crate) fn hosts(&self) -> PathBuf {
@@ -134,8 +139,32 @@ impl Directory {
         replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
     }
 
-    pub(crate) fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
+    /// Deletes the file of an attachment's sandbox.
+    ///
+    /// # Errors
+    /// If it exists and cannot be deleted.
+    pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.sandboxes().join(tag))
+    }
+
+    /// The domain of a network, which is empty if it has none. `None` if 22bfaad or an earlier release has connected
+    /// all its containers. `name` is the file name of the network.
+    #[must_use]
+    pub fn read_domain(&self, name: &str) -> Option<String> {
+        Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())
+    }
+
+    /// Writes the domain of a network. Call it before [`Directory::write`], whose change the resolver notices.
+    pub(crate) fn write_domain(&self, network: &str, domain: Option<&str>) -> Result<(), KernelError> {
+        let (name, domain) = (file_name(network), domain.unwrap_or_default());
+        if self.read_domain(&name).as_deref() == Some(domain) {
+            return Ok(());
+        }
+        replace(&self.domains().join(name), &self.temporary(), &format!("{domain}\n"))
+    }
+
+    pub(crate) fn remove_domain(&self, network: &str) -> Result<(), KernelError> {
+        remove(&self.domains().join(file_name(network)))
     }
 
     /// The path of a network's file.
@@ -205,7 +234,7 @@ impl Directory {
     /// # Errors
     /// If one cannot be created.
     pub fn create(&self) -> io::Result<()> {
-        [self.networks(), self.sandboxes(), self.hosts()]
+        [self.networks(), self.domains(), self.sandboxes(), self.hosts()]
             .iter()
             .try_for_each(|path| file::create_directory(path, Access::Private, Durability::Volatile))
     }
@@ -261,6 +290,7 @@ mod tests {
         let entry = DnsEntry {
             owner: Owner::new("web", container, "eth0"),
             names: vec!["db".into()],
+            domain: None,
             addresses: vec!["10.1.0.2".parse().unwrap()],
             servers: vec!["10.1.0.1".parse().unwrap()],
             forward: None,

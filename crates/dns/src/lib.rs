@@ -10,6 +10,7 @@ mod directory;
 mod dnsmasq;
 mod network_file;
 mod remote;
+mod resolv_conf;
 mod resolver;
 mod sandbox_file;
 mod upgrade;
@@ -21,6 +22,7 @@ use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 pub use directory::Directory;
 use directory::{Network, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
+pub use resolv_conf::ResolvConf;
 pub use resolver::{OK, PROGRAM, UNKNOWN_REQUEST, close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
 
@@ -29,6 +31,8 @@ pub use sandbox_file::SandboxFile;
 pub struct HostDns {
     /// The path of the sandbox's network namespace, if the call has one.
     pub sandbox: Option<String>,
+    /// The cookie of that namespace, if the kernel has cookies.
+    pub netns_cookie: Option<u64>,
 }
 
 impl DnsServer for HostDns {
@@ -42,11 +46,12 @@ impl DnsServer for HostDns {
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
         dnsmasq::names(name).iter().for_each(|line| file.add_foreign(line));
         file.set(entry);
+        directory.write_domain(name, entry.domain.as_deref())?;
         directory.write(name, &Network { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
         let tag = entry.owner.tag().to_string();
         if let Some(path) = self.sandbox.as_ref().filter(|_| !entry.gateway_only) {
-            let sandbox = SandboxFile::new(path, file_name(name));
+            let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
             directory.write_sandbox(&tag, &sandbox)?;
         }
@@ -116,9 +121,13 @@ fn remove_entries(
     }
     let directory = Directory::lock()?;
     directory.remove_temporary()?;
-    if let Some(mut network) = directory.read(name)? {
+    let mut network = directory.read(name)?;
+    if let Some(network) = &mut network {
         remove(&mut network.file);
-        directory.write(name, &network)?;
+        directory.write(name, network)?;
+    }
+    if network.is_none_or(|network| network.file.is_unused()) {
+        directory.remove_domain(name)?;
     }
 
     let mut requests = Vec::new();

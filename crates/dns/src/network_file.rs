@@ -62,6 +62,22 @@ pub struct Container {
     pub is_local: bool,
 }
 
+impl Container {
+    /// Parses a line. What is not valid is ignored.
+    #[must_use]
+    pub fn parse(line: &str) -> Self {
+        let is_local = !line.starts_with(REMOTE);
+        let mut fields = line.split(' ').skip(1);
+        let [v4, v6, names] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
+        Self {
+            addresses: addresses(v4).chain(addresses(v6)).collect(),
+            names: names.split(',').filter(is_name).map(str::to_owned).collect(),
+            is_local,
+        }
+    }
+}
+
 /// The content of the file of one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkFile {
@@ -88,18 +104,7 @@ impl NetworkFile {
 
     /// The containers of the network, on this host and on others.
     pub fn containers(&self) -> impl Iterator<Item = Container> {
-        let container = |line: &String, is_local: bool| {
-            let mut fields = line.split(' ').skip(1);
-            let [v4, v6, names] = [(); 3].map(|()| fields.next().unwrap_or_default());
-            let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
-            Container {
-                addresses: addresses(v4).chain(addresses(v6)).collect(),
-                names: names.split(',').filter(is_name).map(str::to_owned).collect(),
-                is_local,
-            }
-        };
-        let local = self.local.iter().map(move |line| container(line, true));
-        local.chain(self.remote.iter().map(move |line| container(line, false)))
+        self.local.iter().chain(&self.remote).map(|line| Container::parse(line))
     }
 
     /// Adds a container that another plugin has connected. `hosts` is a line like in `/etc/hosts`.
@@ -212,6 +217,7 @@ mod tests {
         DnsEntry {
             owner: Owner::new("web", container, ifname),
             names: vec!["db".into(), "db.dns.podman".into()],
+            domain: Some("dns.podman".into()),
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
             servers: vec!["10.1.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
             forward: None,

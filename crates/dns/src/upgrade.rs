@@ -1,4 +1,5 @@
 //! Takes over from 1d1cf5d, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
+//! Neither it nor 22bfaad has saved the domain of a network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +10,7 @@ use model::KernelError;
 use system::running::{RunningProcess, Signal, find_by_arguments};
 
 use crate::directory::{AARDVARK_PID_FILE, Directory, list, read, remove, remove_with};
-use crate::network_file::host_of;
+use crate::network_file::{NetworkFile, host_of};
 
 /// The file that aardvark-dns kept locked. It has its process id.
 fn lock_file(directory: &Directory) -> PathBuf {
@@ -64,6 +65,20 @@ pub(crate) fn stop_aardvark(directory: &Directory) -> Result<(), KernelError> {
     remove(&lock)
 }
 
+impl NetworkFile {
+    /// The domain of a network whose containers an earlier release has connected. That has listed all names of a
+    /// container, and then all again with the domain.
+    #[must_use]
+    pub fn domain_of_earlier_release(&self) -> Option<String> {
+        self.containers().filter(|container| container.is_local).find_map(|container| {
+            let (short, full) = container.names.split_at(container.names.len() / 2);
+            let domain = full.first()?.strip_prefix(short.first()?)?.strip_prefix('.')?;
+            let expected: Vec<String> = short.iter().map(|name| format!("{name}.{domain}")).collect();
+            (expected == full).then(|| domain.to_owned())
+        })
+    }
+}
+
 impl Directory {
     /// Takes over the files with the containers on other hosts, of which 1d1cf5d had one for each network.
     ///
@@ -93,6 +108,16 @@ impl Directory {
 mod tests {
     use super::*;
     use crate::directory::in_new_directory;
+
+    #[test]
+    fn an_alias_with_a_dot_is_not_taken_for_the_domain_of_an_earlier_release() {
+        let domain =
+            |names: &str| NetworkFile::parse(&format!("\nc0 10.1.0.2  {names},tag\n")).domain_of_earlier_release();
+        assert_eq!(domain("mail,mail.com,c0,mail.lan,mail.com.lan,c0.lan").as_deref(), Some("lan"));
+        for names in ["mail,mail.com,c0", "mail,db,mail.com,c0", "c0"] {
+            assert_eq!(domain(names), None, "{names}");
+        }
+    }
 
     #[test]
     fn files_of_1d1cf5d_are_taken_over() {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 
 use dns::HostDns;
 use ipnet::IpNet;
@@ -36,7 +37,7 @@ impl Linux {
     /// # Errors
     /// If no netlink socket can be opened.
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
-        let dns = HostDns { sandbox: sandbox.as_ref().map(|sandbox| sandbox.path().to_owned()) };
+        let dns = HostDns { sandbox: sandbox.as_ref().map(|sandbox| sandbox.path().to_owned()), netns_cookie: None };
         Ok(Self {
             sockets: Sockets::open(sandbox)?,
             firewall: HostFirewall::new(route::is_own_address),
@@ -181,6 +182,8 @@ impl Kernel for Linux {
     }
 
     fn dns_server(&mut self) -> &mut dyn DnsServer {
+        let socket = self.sockets.socket(Netns::Sandbox).ok();
+        self.dns.netns_cookie = socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd()));
         &mut self.dns
     }
 }

@@ -26,7 +26,7 @@ mod tc;
 pub use kernel::Linux;
 pub use link::{add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor};
-pub use netns::{Sandbox, SandboxError, netns_of_socket};
+pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, run_in_netns_of};
 pub use packet_socket::PacketSocket;
 pub use route::{find_holder, is_own_address};
 

@@ -88,6 +88,29 @@ pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
     Ok(unsafe { File::from_raw_fd(descriptor) })
 }
 
+/// The cookie of a socket's network namespace (`SO_NETNS_COOKIE`). Unlike an inode, it is never used again. `None` on
+/// kernels before 5.14.
+#[must_use]
+pub fn netns_cookie(socket: BorrowedFd<'_>) -> Option<u64> {
+    const SO_NETNS_COOKIE: libc::c_int = 71;
+    let (mut cookie, mut length) = (0u64, size_of::<u64>() as libc::socklen_t);
+    // SAFETY: the kernel writes at most `length` bytes to `cookie`, which has this size; the descriptor is open.
+    let result = unsafe {
+        let cookie = (&raw mut cookie).cast();
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_NETNS_COOKIE, cookie, &raw mut length)
+    };
+    (result == 0).then_some(cookie)
+}
+
+/// Runs `work` in the network namespace of a socket.
+///
+/// # Errors
+/// If the namespace cannot be entered. Then `work` was not run.
+pub fn run_in_netns_of<T>(socket: BorrowedFd<'_>, work: impl FnOnce() -> T) -> io::Result<T> {
+    let (file, host) = (netns_of_socket(socket)?, File::open(THREAD_NETNS)?);
+    SandboxNetns { path: "of a socket".to_owned(), file, host }.enter(work).map_err(io::Error::other)
+}
+
 impl Sandbox {
     /// Opens the network namespace at `path`. The calling thread must be in the host's network namespace.
     ///

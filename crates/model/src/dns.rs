@@ -16,6 +16,8 @@ pub struct DnsEntry {
     pub owner: Owner,
     /// The names, in lower case. [`is_domain_name`] accepts each of them.
     pub names: Vec<String>,
+    /// The domain of the network. Names in it that no container has do not exist.
+    pub domain: Option<String>,
     /// The container's addresses, to which the names are resolved.
     pub addresses: Vec<IpAddr>,
     /// The addresses of the host in the network. Containers can ask there, too. None if the host has no address in it.
@@ -23,8 +25,8 @@ pub struct DnsEntry {
     /// The DNS servers to which other questions are forwarded, if not to those of the host. `None` if they are not
     /// known, and those that ADD has saved are right.
     pub forward: Option<Vec<IpAddr>>,
-    /// The network has no route to the outside, so the server must not forward questions of its containers. A container
-    /// could send data to the outside with them.
+    /// The network is internal, so the host must not forward queries of its containers. A container could send data to
+    /// the outside with them.
     pub internal: bool,
     /// The container runtime answers in the sandbox itself, and asks only `servers`.
     pub gateway_only: bool,

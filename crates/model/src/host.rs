@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup};
+use crate::{DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule};
 
 /// Read access to the host, for drivers that read their configuration.
 pub trait Host {
@@ -52,6 +52,12 @@ pub trait Host {
     /// When the kernel does not list the routes.
     fn default_routes(&self) -> Result<Vec<DefaultRoute>, KernelError>;
 
+    /// Lists the policy routing rules of networks ([`Kernel::rules`]).
+    ///
+    /// # Errors
+    /// When the kernel does not list the rules.
+    fn rules(&self) -> Result<Vec<RoutingRule>, KernelError>;
+
     /// Whether the kernel has a feature ([`Kernel::has_feature`]).
     ///
     /// # Errors
@@ -86,6 +92,10 @@ impl<K: Kernel + ?Sized> Host for RefCell<&mut K> {
 
     fn default_routes(&self) -> Result<Vec<DefaultRoute>, KernelError> {
         self.borrow_mut().default_routes(Netns::Host)
+    }
+
+    fn rules(&self) -> Result<Vec<RoutingRule>, KernelError> {
+        self.borrow_mut().rules()
     }
 
     fn has_feature(&self, feature: KernelFeature) -> Result<bool, KernelError> {

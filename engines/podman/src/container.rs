@@ -44,7 +44,8 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     }
 
     let connected = connector.connect(&network, &attachment, |result| {
-        let result = parse_result(&result, network.known_version()?)?;
+        let mut result = parse_result(&result, network.known_version()?)?;
+        keep_search_domains_of_host(driver, &mut result.dns.search);
         host_name.map_or(Ok(()), |name| name_host_interface(&attachment, &result, name))?;
         status(&result, ifname)
     });
@@ -54,6 +55,19 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, &attachment);
     }
     connected
+}
+
+/// Adds the host's search domains for a container on the host's LAN. It has them with podman's own drivers, but podman
+/// leaves them out if a driver returns any.
+fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
+    if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
+        return;
+    }
+    for domain in dns::ResolvConf::read().search {
+        if !search.contains(&domain) {
+            search.push(domain);
+        }
+    }
 }
 
 /// The error if podman has chosen the name of an interface that exists. `holder` is its attachment to another network.

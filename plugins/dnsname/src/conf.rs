@@ -1,12 +1,15 @@
 //! Parses the configuration of `dnsname`.
 
 use cni::json::{Json, Node};
-use cni::{Error, Request};
+use cni::{Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::is_domain_name;
 
 /// The length of the short container ids that podman and Docker print.
 const SHORT_ID: usize = 12;
+/// Why a name is left out.
+const VALID_NAMES: &str =
+    "a DNS name has 1 to 63 letters, digits, - and _ between its dots, and at most 253 characters";
 
 /// The driver of the plugin `dnsname`: a valid configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,6 +18,8 @@ pub struct DnsName {
     pub(crate) names: Vec<String>,
     /// `domainName`.
     pub(crate) domain: Option<String>,
+    /// `internal`, if it is set.
+    pub(crate) internal: Option<bool>,
     /// `runtimeConfig.gatewayOnly`.
     pub(crate) gateway_only: bool,
 }
@@ -29,11 +34,18 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     if domain.as_deref().is_some_and(|name| !is_domain_name(name)) {
         return Err(conf.invalid_value("domainName", "expected a domain name, for example dns.podman"));
     }
-    // A container may have a name that cannot be a host name. Then it is found by its id and its aliases.
-    let mut names: Vec<String> = container_name(request)?.as_deref().and_then(host_name).into_iter().collect();
+    // A container with a name that DNS cannot have is found by its other names.
+    let mut given: Vec<String> = container_name(request)?.into_iter().collect();
     for alias in aliases(request)? {
-        let name = host_name(alias.as_str()?);
-        names.push(name.ok_or_else(|| alias.invalid("expected a host name of letters, digits, - and _"))?);
+        given.push(alias.as_str()?.to_owned());
+    }
+    let mut names = Vec::new();
+    for name in given {
+        match host_name(&name) {
+            Some(name) => names.push(name),
+            None if request.command == Command::Add => eprintln!("warning: {name:?} is not resolved: {VALID_NAMES}"),
+            None => {}
+        }
     }
     let id = request.container_id.get(..SHORT_ID).unwrap_or(&request.container_id);
     names.extend(host_name(id));
@@ -48,11 +60,13 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
         }
     });
     let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
-    Ok(DnsName { names: unique, domain, gateway_only })
+    let internal = conf.get("internal")?.map(|_| conf.flag("internal")).transpose()?;
+    Ok(DnsName { names: unique, domain, internal, gateway_only })
 }
 
-/// The name in lower case. `None` if it cannot be a host name.
+/// The name in lower case, without a final dot. `None` if it cannot be a host name.
 fn host_name(name: &str) -> Option<String> {
+    let name = name.strip_suffix('.').unwrap_or(name);
     is_domain_name(name).then(|| name.to_ascii_lowercase())
 }
 

@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use cni::{AddResult, Error, Request};
 use ipnet::IpNet;
+use model::interface::leaves_network;
 use model::{Adjustment, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Need, Owner, Resource, host_device};
 
 pub use conf::DnsName;
@@ -25,10 +26,12 @@ dnsname: containers of a network find each other by name. List it after the plug
 cnm-resolver, which is installed with the plugins, answers their questions at 127.0.0.11.
 Keys:
   domainName  optional domain of the containers' names, e.g. dns.podman: web is also web.dns.podman
+  internal    true: the host forwards no queries for other names. Default: the setting of the bridge or overlay; other
+              networks are internal if they have no route to a gateway
 A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
 aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly
 there: then cnm-resolver answers only at the address of the host.";
-    const KEYS: &'static [&'static str] = &["domainName"];
+    const KEYS: &'static [&'static str] = &["domainName", "internal"];
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
@@ -37,6 +40,7 @@ there: then cnm-resolver answers only at the address of the host.";
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let servers = gateways_on_host(&previous, owner, host)?;
+        let internal = self.internal.map_or_else(|| is_internal(&previous, owner, &servers, host), Ok)?;
         let mut result = previous;
         // A container engine with its own loopback device, like Kata Containers, can only ask the gateway.
         let own: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
@@ -47,10 +51,11 @@ there: then cnm-resolver answers only at the address of the host.";
         let entry = DnsEntry {
             owner: owner.clone(),
             names: self.names.clone(),
+            domain: self.domain.clone(),
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
             forward: is_known.then(|| others.collect()),
             servers,
-            internal: result.routes.iter().all(|route| route.dst.prefix_len() != 0),
+            internal,
             gateway_only: self.gateway_only,
         };
         let dns = &mut result.dns;
@@ -72,6 +77,21 @@ there: then cnm-resolver answers only at the address of the host.";
     fn needs(&self) -> Vec<Need> {
         vec![Need::DnsServer]
     }
+}
+
+/// Whether the plugin that has attached the container is configured as internal. A chained plugin does not get that
+/// configuration, only what follows from it. `gateways` are those on this host.
+fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
+    if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
+        return Ok(false);
+    }
+    let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
+    if has_host_link && !gateways.is_empty() {
+        return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
+    }
+    // Where the host is not the router, only the missing routes make a network internal. 22bfaad has created such
+    // networks without any key.
+    Ok(true)
 }
 
 /// The gateways in `previous` that are addresses of this host.

@@ -18,7 +18,7 @@ fn descriptions_match_the_golden_files() {
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
-    let cases = ["error-alias", "error-alias-with-newline", "error-domain"];
+    let cases = ["error-aliases", "error-domain"];
     let mut host = FakeKernel::without_sandbox();
     golden::del_accepts_invalid_configurations::<DnsName>(&folder(), &cases, &RefCell::new(&mut host));
 }

@@ -1,132 +1,118 @@
-use dns::NetworkFile;
-use proptest::prelude::*;
+//! The library `simple-dns` builds the queries and parses the responses.
 
-use super::*;
+use simple_dns::rdata::OPT;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 
-const FILE: &str = "10.1.0.1\n\
-    c0ffee 10.1.0.2 fd00::2 web,db,web.dns.podman,db.dns.podman,a9bcd915bbe82469\n\
-    @192.0.2.2/cafe 10.1.2.2  web,web.dns.podman\n\
-    @192.0.2.2/beef 10.1.2.3  web\n";
+use super::{Invalid, Query, Rcode, Record, Transport};
 
-fn networks() -> Vec<Rc<Network>> {
-    vec![Rc::new(Network::new("shop", &NetworkFile::parse(FILE), false))]
-}
-
-fn question(name: &str, kind: QTYPE) -> Vec<u8> {
+/// A query for the addresses of a name, with an OPT record if `udp_size` is set.
+fn message(name: &str, udp_size: Option<u16>) -> Vec<u8> {
     let mut packet = Packet::new_query(0x1234);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    packet.questions.push(Question::new(Name::new_unchecked(name), kind, CLASS::IN.into(), false));
+    packet.questions.push(Question::new(Name::new_unchecked(name), TYPE::A.into(), CLASS::IN.into(), false));
+    *packet.opt_mut() = udp_size.map(|udp_packet_size| OPT { opt_codes: Vec::new(), udp_packet_size, version: 0 });
     packet.build_bytes_vec().unwrap()
 }
 
-/// The records of the answer, or its error code.
-fn ask(name: &str, kind: QTYPE) -> Result<Vec<RData<'static>>, RCODE> {
-    let Reply::Answer(answer) = reply(&question(name, kind), &networks(), UDP) else { panic!("{name} is forwarded") };
-    let packet = Packet::parse(&answer).unwrap();
-    assert_eq!((packet.id(), packet.questions.len()), (0x1234, 1));
+fn parse(message: &[u8]) -> Query {
+    Query::parse(message, Transport::Udp).unwrap()
+}
+
+#[track_caller]
+fn rejection(message: &[u8]) -> Vec<u8> {
+    let Err(Invalid::Rejected(response)) = Query::parse(message, Transport::Tcp) else { panic!("not rejected") };
+    response
+}
+
+#[test]
+fn a_response_repeats_the_id_and_the_case_of_the_name() {
+    let query = parse(&message("Web.Shop", None));
+    assert_eq!(query.name, "web.shop");
+    let response = query.response(Rcode::SERVFAIL, &[]);
+    let packet = Packet::parse(&response).unwrap();
+    assert_eq!((packet.id(), packet.rcode()), (0x1234, RCODE::ServerFailure));
+    assert_eq!(packet.questions[0].qname.to_string(), "Web.Shop");
     assert!(packet.has_flags(PacketFlag::RESPONSE | PacketFlag::RECURSION_DESIRED | PacketFlag::RECURSION_AVAILABLE));
-    assert!(packet.answers.iter().all(|record| record.ttl == 0 && record.name == packet.questions[0].qname));
-    if packet.rcode() != RCODE::NoError {
-        return Err(packet.rcode());
-    }
-    Ok(packet.answers.into_iter().map(|record| record.rdata.into_owned()).collect())
-}
-
-const fn a(last: [u8; 4]) -> RData<'static> {
-    RData::A(A { address: u32::from_be_bytes(last) })
 }
 
 #[test]
-fn the_container_on_this_host_is_the_first_answer() {
-    for name in ["web", "WEB", "web.shop", "web.dns.podman"] {
-        let records = ask(name, QTYPE::TYPE(TYPE::A)).unwrap();
-        assert_eq!(records[0], a([10, 1, 0, 2]), "{name}");
-    }
-    assert_eq!(ask("web", QTYPE::TYPE(TYPE::A)).unwrap().len(), 3);
-    assert_eq!(ask("web", QTYPE::ANY).unwrap().len(), 4);
+fn a_dot_inside_a_label_does_not_end_it() {
+    let mut message = message("web-shop", None);
+    message[16] = b'.';
+    assert_eq!(parse(&message).name, "web?shop");
 }
 
 #[test]
-fn a_known_name_without_such_records_has_an_empty_answer() {
-    let local = ask("db", QTYPE::TYPE(TYPE::AAAA)).unwrap();
-    assert_eq!(local, [RData::AAAA(AAAA::from("fd00::2".parse::<Ipv6Addr>().unwrap()))]);
-    for kind in [TYPE::MX, TYPE::TXT, TYPE::Unknown(65)] {
-        assert_eq!(ask("db", QTYPE::TYPE(kind)), Ok(Vec::new()), "{kind:?}");
+fn responses_and_fragments_get_no_response() {
+    let query = message("web", None);
+    for message in [&parse(&query).response(Rcode::NOERROR, &[]), &query[..11], &[]] {
+        assert_eq!(Query::parse(message, Transport::Udp).err(), Some(Invalid::NoQuery));
     }
 }
 
 #[test]
-fn only_names_of_containers_are_answered() {
-    assert_eq!(ask("other.dns.podman", QTYPE::TYPE(TYPE::A)), Err(RCODE::NameError));
-    for name in ["example.com", "other", "9.0.1.10.in-addr.arpa", "x.in-addr.arpa", "1.2.ip6.arpa", ""] {
-        assert_eq!(reply(&question(name, QTYPE::TYPE(TYPE::A)), &networks(), UDP), Reply::Forward, "{name}");
+fn implausible_counts_sizes_and_names_are_format_errors() {
+    let query = message("web", None);
+    let with_byte = |at: usize, byte: u8| [&query[..at], &[byte], &query[at + 1..]].concat();
+    let messages = [
+        ("no question", with_byte(5, 0)),
+        ("two questions", with_byte(5, 2)),
+        ("an answer", with_byte(7, 1)),
+        ("256 authorities", with_byte(8, 1)),
+        ("three additional records", with_byte(11, 3)),
+        ("too long", [query.clone(), vec![0; 20_000]].concat()),
+        ("cut", query[..query.len() - 1].to_vec()),
+        ("a pointer to itself", [&query[..12], b"\xc0\x0c\0\x01\0\x01", &[0; 300]].concat()),
+        ("a long name", message(&["a"; 128].join("."), None)),
+    ];
+    for (what, message) in messages {
+        assert_eq!(Packet::parse(&rejection(&message)).unwrap().rcode(), RCODE::FormatError, "{what}");
     }
-    let answer = question("web", QTYPE::TYPE(TYPE::A));
-    let answer = [&answer[..2], &[0x80], &answer[3..]].concat();
-    for message in [answer.as_slice(), &answer[..5], &[]] {
-        assert_eq!(reply(message, &networks(), UDP), Reply::Nothing);
+    assert_eq!(parse(&message(&["a"; 127].join("."), None)).name.len(), 253);
+}
+
+#[test]
+fn an_update_may_have_many_records_and_concerns_no_container() {
+    let mut update = message("web", None);
+    (update[2], update[9]) = (5 << 3, 20);
+    assert!(!parse(&update).is_standard());
+}
+
+#[test]
+fn an_unknown_version_of_edns_gets_badvers() {
+    let mut query = message("web", Some(1232));
+    let version = query.len() - 5;
+    query[version] = 1;
+    // The upper bits of the code, then the version that is supported.
+    assert_eq!(rejection(&query)[version - 1..=version], [1, 0]);
+}
+
+#[test]
+fn a_long_response_is_cut_to_what_the_query_accepts() {
+    let records: Vec<Record<'_>> = (0..250).map(|number| Record::Address([10, 1, 3, number].into())).collect();
+    let cases = [(None, 512), (Some(100), 512), (Some(700), 700), (Some(4096), 1232)];
+    for (udp_size, limit) in cases {
+        let message = message("app", udp_size);
+        let response = parse(&message).response(Rcode::NOERROR, &records);
+        let packet = Packet::parse(&response).unwrap();
+        assert!(packet.has_flags(PacketFlag::TRUNCATION) && packet.opt().is_some() == udp_size.is_some());
+        assert!((limit - 15..=limit).contains(&response.len()), "{} of {limit}", response.len());
+
+        let response = Query::parse(&message, Transport::Tcp).unwrap().response(Rcode::NOERROR, &records);
+        let packet = Packet::parse(&response).unwrap();
+        assert_eq!((packet.answers.len(), packet.has_flags(PacketFlag::TRUNCATION)), (250, false));
     }
 }
 
 #[test]
-fn an_address_has_one_name() {
-    let name = RData::PTR(PTR(Name::new_unchecked("web.shop")));
-    let v6 = format!("2.{}0.0.d.f.ip6.arpa", "0.".repeat(27));
-    for address in ["2.0.1.10.in-addr.arpa", &v6] {
-        assert_eq!(ask(address, QTYPE::TYPE(TYPE::PTR)).as_deref(), Ok([name.clone()].as_slice()), "{address}");
-    }
-}
+fn only_the_response_to_the_forwarded_query_is_accepted() {
+    let query = parse(&message("example.com", None));
+    let response_to = |name: &str| parse(&parse(&message(name, None)).with_id(*b"id")).response(Rcode::NOERROR, &[]);
+    let accepted = query.accept_response(*b"id", response_to("EXAMPLE.com")).unwrap();
+    assert_eq!(accepted[..2], [0x12, 0x34]);
+    assert!(query.accept_response(*b"id", b"id\x81\x05\0\0\0\0\0\0\0\0".to_vec()).is_some());
 
-#[test]
-fn a_long_answer_is_cut_to_what_the_question_accepts() {
-    let lines = (0..250).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} app\n"));
-    let file = "10.1.0.1\n".to_owned() + &lines.collect::<String>();
-    let networks = [Rc::new(Network::new("shop", &NetworkFile::parse(&file), false))];
-    for kind in [TYPE::A, TYPE::AAAA] {
-        let plain = question("app", QTYPE::TYPE(kind));
-        let mut packet = Packet::parse(&plain).unwrap();
-        *packet.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: 4096, version: 0 });
-        let extended = packet.build_bytes_vec().unwrap();
-        for (question, longest, limit) in [(&plain, UDP, 512), (&extended, UDP, 1232), (&plain, TCP, TCP)] {
-            let Reply::Answer(answer) = reply(question, &networks, longest) else { panic!("it is forwarded") };
-            let packet = Packet::parse(&answer).unwrap();
-            let is_cut = packet.has_flags(PacketFlag::TRUNCATION);
-            assert_eq!(is_cut, longest == UDP);
-            assert_eq!(packet.answers.len() == 250, !is_cut);
-            assert!(answer.len() <= limit && (!is_cut || answer.len() > limit - 30), "{} of {limit}", answer.len());
-            assert_eq!(packet.opt().is_some(), question.len() == extended.len());
-        }
-    }
-}
-
-#[test]
-fn a_failure_repeats_the_question() {
-    let question = question("example.com", QTYPE::TYPE(TYPE::A));
-    let answer = failure(&question).unwrap();
-    assert!(is_answer_to(&answer, &question) && has_failed(&answer));
-    assert_eq!(Packet::parse(&answer).unwrap().questions.len(), 1);
-    assert!(!is_answer_to(&question, &question));
-}
-
-proptest! {
-    /// Containers can send anything, and the resolver is a process of root.
-    #[test]
-    fn no_message_is_too_strange(
-        random in proptest::collection::vec(any::<u8>(), 0..80),
-        at in 0usize..60,
-        byte in any::<u8>(),
-        length in 0usize..60,
-    ) {
-        let mut changed = question("web.dns.podman", QTYPE::TYPE(TYPE::A));
-        if let Some(old) = changed.get_mut(at) {
-            *old = byte;
-        }
-        let cut = changed[..length.min(changed.len())].to_vec();
-        for message in [random, changed, cut] {
-            if let Reply::Answer(answer) = reply(&message, &networks(), UDP) {
-                prop_assert!(is_answer_to(&answer, &message) && answer.len() <= UDP);
-            }
-            let _ = failure(&message);
-        }
-    }
+    assert_eq!(query.accept_response(*b"ID", response_to("example.com")), None);
+    assert_eq!(query.accept_response(*b"id", response_to("example.org")), None);
+    assert_eq!(query.accept_response(*b"id", query.with_id(*b"id")), None);
 }

@@ -66,7 +66,12 @@ impl NewNetwork {
         }
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
-            plugins.push(dns_plugin());
+            let mut dnsname = dns_plugin();
+            // A network that always has a default route is not internal without the key.
+            if self.internal || self.dhcp || !options.default_route {
+                dnsname["internal"] = json!(self.internal);
+            }
+            plugins.push(dnsname);
         }
 
         for plugin in &mut plugins {

@@ -1,20 +1,31 @@
-//! Configurations and names that are refused.
+//! Invalid configurations and names.
 
 use cnm_tests::Host;
 use serde_json::json;
 
-use super::Network;
+use super::{FOLDER, Network, RESOLVER};
 
 #[test]
-fn names_that_could_change_other_lines_are_refused() {
+fn names_that_dns_cannot_have_are_left_out_with_a_warning() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let (sandbox, attached) = host.attach(&web.bridge, "one");
-    let before = host.snapshot();
-    for alias in ["a b", "a,b", "a\nc0ffee 10.1.1.1  bank", "", "a/../b"] {
-        let conf = web.dns.clone().with("runtimeConfig", json!({ "aliases": { "web": [alias] } }));
-        host.add_chained(&conf, &sandbox, &attached).fails_with(7, &["runtimeConfig.aliases.web[0]", "host name"]);
+    let long = "a".repeat(64);
+    let invalid = ["a b", "a,b", "a\nc0ffee 10.1.1.1  bank", "", "a/../b", "*.example.com", "a..", &long];
+    let aliases = [&invalid[..], &["db", "api.example.com."]].concat();
+    let conf = web.dns.clone().with("runtimeConfig", json!({ "aliases": { "web": aliases } }));
+
+    let added = host.add_chained(&conf, &sandbox, &attached);
+    let result = added.result();
+    for alias in invalid {
+        assert!(added.stderr.contains(&format!("warning: {alias:?} is not resolved")), "{}", added.stderr);
     }
-    host.assert_unchanged(&before);
+    let addresses: Vec<_> = result.addresses().iter().map(ipnet::IpNet::addr).collect();
+    for name in ["db", "api.example.com"] {
+        sandbox.assert_resolves(RESOLVER, name, &addresses);
+    }
+    let file = host.read_file(&format!("{FOLDER}/web")).expect("the names");
+    assert!(file.lines().count() == 2 && !file.contains("bank"), "{file}");
+    host.check(&conf.prev_result(&result), &sandbox).succeeds_silently();
 }
 
 #[test]

@@ -1,8 +1,12 @@
 //! There is no reference plugin with which these tests could run.
 
+mod authority;
 mod bad_input;
 mod crash;
 mod detach;
+mod forwarding;
+mod isolation;
+mod messages;
 mod names;
 mod scale;
 mod server;

@@ -94,7 +94,7 @@ fn a_container_on_two_networks_finds_the_containers_of_both() {
 }
 
 /// Makes a DNS server that of the host.
-fn use_resolver(host: &Host, address: &str) {
+pub(super) fn use_resolver(host: &Host, address: &str) {
     host.write_file("/run/resolv.conf", format!("nameserver {address}\n"));
     host.run("mount --bind /run/resolv.conf /etc/resolv.conf");
 }

@@ -1,0 +1,53 @@
+//! Reads the host's `/etc/resolv.conf`, see resolv.conf(5).
+
+use std::fs;
+
+/// The settings of the host's stub resolver.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResolvConf {
+    /// The DNS servers as they are written, for example `192.0.2.53` or `fe80::1%eth0`.
+    pub nameservers: Vec<String>,
+    /// The search domains.
+    pub search: Vec<String>,
+}
+
+impl ResolvConf {
+    /// The path of the file.
+    pub const PATH: &str = "/etc/resolv.conf";
+
+    /// Reads the file. A missing one has no settings.
+    #[must_use]
+    pub fn read() -> Self {
+        Self::parse(&String::from_utf8_lossy(&fs::read(Self::PATH).unwrap_or_default()))
+    }
+
+    fn parse(text: &str) -> Self {
+        let mut conf = Self::default();
+        for line in text.lines() {
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+            match words.next() {
+                Some("nameserver") => conf.nameservers.extend(words.next().map(str::to_owned)),
+                // The last of these lines counts. systemd-resolved writes `search .` for no domain.
+                Some("search" | "domain") => conf.search = words.filter(|word| *word != ".").map(Into::into).collect(),
+                _ => {}
+            }
+        }
+        conf
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolv_conf_is_read_as_people_write_it() {
+        let conf = ResolvConf::parse(
+            "# nameserver 192.0.2.1\r\n\tnameserver\t192.0.2.53 # office\r\ndomain old.example\nnameserver fe80::1%lo\n\
+             search a.example b.example ; comment\n",
+        );
+        assert_eq!(conf.nameservers, ["192.0.2.53", "fe80::1%lo"]);
+        assert_eq!(conf.search, ["a.example", "b.example"]);
+        assert_eq!(ResolvConf::parse("search .\n"), ResolvConf::default());
+    }
+}

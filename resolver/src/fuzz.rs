@@ -1,0 +1,123 @@
+//! What the fuzz targets in `resolver/fuzz` run. The tests run it with random input, too.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
+
+use crate::forward::{Attempt, Health, TIMEOUT, forward};
+use crate::lookup::{Lookup, look_up};
+use crate::message::{Invalid, Query, Rcode, Transport};
+use crate::network::Network;
+
+/// A query for the address of `web`.
+const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
+/// The id with which the query is forwarded.
+const FORWARDED_ID: [u8; 2] = *b"id";
+/// The number of upstream servers.
+const SERVERS: usize = 3;
+
+thread_local! {
+    /// A network with an alias that has a dot, and a name whose addresses do not fit into a datagram.
+    static NETWORK: Rc<Network> = {
+        let mut network = Network::new("shop");
+        network.domain = Some("lan".to_owned());
+        let remote = (0..100).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} a\n"));
+        network.replace_containers("", &("c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>()));
+        Rc::new(network)
+    };
+}
+
+/// Handles any message of a container, by UDP and by TCP.
+///
+/// # Panics
+/// If the response is too long, or does not belong to the query.
+pub fn handle_message(message: &[u8]) {
+    for (transport, max_length) in [(Transport::Udp, 1232), (Transport::Tcp, 65_535)] {
+        let query = match Query::parse(message, transport) {
+            Ok(query) => query,
+            Err(Invalid::NoQuery) => continue,
+            Err(Invalid::Rejected(response)) => {
+                assert!(response.len() <= message.len() && response[..2] == message[..2]);
+                assert_eq!(Query::parse(&response, transport).err(), Some(Invalid::NoQuery));
+                continue;
+            }
+        };
+        let response = match look_up(&query, &[NETWORK.with(Rc::clone)]) {
+            Lookup::Response(response) => response,
+            Lookup::OtherRecords | Lookup::Unknown => query.response(Rcode::SERVFAIL, &[]),
+        };
+        assert!(response.len() <= max_length);
+        assert!(transport == Transport::Tcp || response.len() <= query.udp_size().into());
+        assert_eq!(query.accept_response(query.id(), response.clone()), Some(response));
+    }
+}
+
+/// Forwards queries to servers that send anything at any time, with a simulated clock.
+///
+/// For each query and server, the input has a byte for the delay, a byte for the length of the message, and the
+/// message.
+///
+/// # Panics
+/// If a query takes too long, or the client gets a message that is not its response.
+pub fn forward_queries(mut input: &[u8]) {
+    let Ok(query) = Query::parse(QUERY, Transport::Udp).map(Rc::new) else { unreachable!("the query is valid") };
+    let health: [Rc<Health>; SERVERS] = Default::default();
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+
+    LocalSet::new().block_on(&runtime, async {
+        while !input.is_empty() {
+            let attempts = (0..SERVERS).map(|rank| simulate_server(&mut input, &query, rank, &health[rank])).collect();
+            let start = Instant::now();
+            let response = forward(attempts).await;
+            // Each server but the last delays the next by at most a second.
+            assert!(start.elapsed() <= TIMEOUT + Duration::from_secs(SERVERS as u64));
+            if let Some(response) = response {
+                assert_eq!(query.accept_response(query.id(), response.clone()), Some(response));
+            }
+        }
+    });
+}
+
+/// Takes the behaviour of one server from the input.
+fn simulate_server(input: &mut &[u8], query: &Rc<Query>, rank: usize, health: &Rc<Health>) -> Attempt {
+    let [delay, length] = [(); 2].map(|()| input.split_off_first().copied().unwrap_or_default());
+    let message = input.split_off(..input.len().min(usize::from(length / 2))).unwrap_or_default();
+    // Half of the messages begin like a response, so that random input gets past the check of the id.
+    let message = match message {
+        [rcode, rest @ ..] if length % 2 == 1 => [&FORWARDED_ID[..], &[0x81, *rcode], &QUERY[4..], rest].concat(),
+        _ => message.to_vec(),
+    };
+
+    let query = Rc::clone(query);
+    let exchange = Box::pin(async move {
+        sleep(Duration::from_millis(40) * delay.into()).await;
+        query.accept_response(FORWARDED_ID, message).ok_or(io::ErrorKind::InvalidData.into())
+    });
+    Attempt { rank, exchange, health: Rc::clone(health) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn no_message_is_too_strange(random in vec(any::<u8>(), 0..80), at in 0..QUERY.len(), byte in any::<u8>()) {
+            let mut changed = [QUERY, &random].concat();
+            changed[at] = byte;
+            [&random, &changed, &changed[..at]].into_iter().for_each(handle_message);
+        }
+
+        #[test]
+        fn no_server_is_too_strange(input in vec(any::<u8>(), 0..2000)) {
+            forward_queries(&input);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Decides a query from the names of containers.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::rc::Rc;
+
+use rand::seq::SliceRandom;
+
+use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
+use crate::network::{Address, Network};
+
+/// What the names of containers say about a query.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    /// This is the response.
+    Response(Vec<u8>),
+    /// The name exists here, but an upstream server may have its records of this type.
+    OtherRecords,
+    /// Only an upstream server can know the name.
+    Unknown,
+}
+
+/// Looks up a query in the networks of a container. The first network that has the name decides.
+pub(crate) fn look_up(query: &Query, networks: &[Rc<Network>]) -> Lookup {
+    if !query.is_standard() {
+        return Lookup::Unknown;
+    }
+    let name = query.name.as_str();
+    let respond = |records: &[Record<'_>]| Lookup::Response(query.response(Rcode::NOERROR, records));
+
+    if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
+        return match query.kind {
+            A | AAAA | ANY => respond(&address_records(query, addresses)),
+            _ if network.is_public_alias(name) => Lookup::OtherRecords,
+            _ => respond(&[]),
+        };
+    }
+    if let Some(container) = reverse_address(name).and_then(|ip| networks.iter().find_map(|one| one.name_of(ip))) {
+        return respond(matches!(query.kind, PTR | ANY).then_some(Record::Name(container)).as_slice());
+    }
+
+    if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
+        Lookup::OtherRecords
+    } else if networks.iter().any(|network| network.is_in_domain(name)) {
+        Lookup::Response(query.response(Rcode::NXDOMAIN, &[]))
+    } else {
+        Lookup::Unknown
+    }
+}
+
+/// The records for the addresses of the wanted family.
+///
+/// Clients use the first address. So the containers of this host come first, and both groups are in random order.
+fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>> {
+    let is_wanted = |ip: &IpAddr| query.kind == ANY || ip.is_ipv4() == (query.kind == A);
+    let mut records = Vec::new();
+    for group in addresses.chunk_by(|one, next| one.location == next.location) {
+        let mut ips: Vec<IpAddr> = group.iter().map(|address| address.ip).filter(is_wanted).collect();
+        ips.dedup();
+        let (chosen, _) = ips.partial_shuffle(&mut rand::rng(), query.too_many_addresses());
+        records.extend(chosen.iter().copied().map(Record::Address));
+    }
+    records
+}
+
+/// The address in a name for reverse lookups: `2.0.1.10.in-addr.arpa`, or 32 digits and `ip6.arpa`.
+fn reverse_address(name: &str) -> Option<IpAddr> {
+    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
+        let octets: Vec<u8> = octets.rsplit('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
+        return <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into());
+    }
+    let digits = name.strip_suffix(".ip6.arpa")?;
+    let digits = digits.rsplit('.').map(|digit| (digit.len() == 1).then_some(digit)).collect::<Option<String>>()?;
+    let bits = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32)?;
+    Some(Ipv6Addr::from(bits).into())
+}
+
+#[cfg(test)]
+mod tests;

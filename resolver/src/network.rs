@@ -1,0 +1,170 @@
+//! The containers of one network, by name and by address.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::hash::Hash;
+use std::net::IpAddr;
+
+use dns::Container;
+use model::is_domain_name;
+
+/// What the resolver knows about a network.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Network {
+    /// In lower case.
+    pub(crate) name: String,
+    /// The host forwards no queries of its containers.
+    pub(crate) internal: bool,
+    /// `domainName`, for example `dns.podman`.
+    pub(crate) domain: Option<String>,
+    /// The host's addresses in the network.
+    pub(crate) servers: BTreeSet<IpAddr>,
+    /// Its own upstream servers.
+    pub(crate) forward: Vec<IpAddr>,
+    /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
+    names: HashMap<String, Vec<Address>>,
+    /// The first name of each container that has an address, sorted.
+    reverse: HashMap<IpAddr, Vec<(Location, String)>>,
+}
+
+/// An address of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Address {
+    pub(crate) location: Location,
+    pub(crate) ip: IpAddr,
+}
+
+/// Where a container runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Location {
+    ThisHost,
+    OtherHost,
+}
+
+/// A change of a list in an index.
+#[derive(Clone, Copy)]
+enum Change {
+    Add,
+    Remove,
+}
+
+impl Network {
+    /// A network without containers.
+    pub(crate) fn new(name: &str) -> Self {
+        Self { name: name.to_ascii_lowercase(), ..Self::default() }
+    }
+
+    /// Replaces the containers of one file, which has a line for each. Only the lines that differ are parsed.
+    pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
+        let (old, new): (HashSet<&str>, HashSet<&str>) = (old.lines().collect(), new.lines().collect());
+        old.difference(&new).for_each(|line| self.change_container(Change::Remove, line));
+        new.difference(&old).for_each(|line| self.change_container(Change::Add, line));
+    }
+
+    fn change_container(&mut self, change: Change, line: &str) {
+        let container = Container::parse(line);
+        let location = if container.is_local { Location::ThisHost } else { Location::OtherHost };
+        // The name of a network can be one that DNS cannot have.
+        let first =
+            container.names.first().into_iter().flat_map(|name| [format!("{name}.{}", self.name), name.clone()]);
+        let reverse_name = first.into_iter().find(|name| is_domain_name(name));
+
+        for &ip in &container.addresses {
+            for name in &container.names {
+                change.apply(&mut self.names, name.to_ascii_lowercase(), Address { location, ip });
+            }
+            if let Some(name) = &reverse_name {
+                change.apply(&mut self.reverse, ip, (location, name.clone()));
+            }
+        }
+    }
+
+    /// The addresses of a name, which may end with that of the network. `None` if no container has it.
+    pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
+        let short = || name.strip_suffix(&self.name)?.strip_suffix('.');
+        self.names.get(name).or_else(|| self.names.get(short()?)).map(Vec::as_slice)
+    }
+
+    /// Whether the name of a container may also exist outside of the network, like the alias `example.com`.
+    pub(crate) fn is_public_alias(&self, name: &str) -> bool {
+        name.contains('.') && self.names.contains_key(name) && !self.is_in_domain(name)
+    }
+
+    /// The name of a container, with that of the network.
+    pub(crate) fn name_of(&self, address: IpAddr) -> Option<&str> {
+        Some(&self.reverse.get(&address)?.first()?.1)
+    }
+
+    /// Whether a name is below the network's domain. No other server knows such names.
+    pub(crate) fn is_in_domain(&self, name: &str) -> bool {
+        self.domain.as_ref().and_then(|domain| name.strip_suffix(domain)).is_some_and(|host| host.ends_with('.'))
+    }
+}
+
+impl Change {
+    /// Changes the sorted list of a key. An empty list is removed.
+    fn apply<K: Eq + Hash, V: Ord>(self, index: &mut HashMap<K, Vec<V>>, key: K, value: V) {
+        match self {
+            Self::Add => {
+                let list = index.entry(key).or_insert_with(|| Vec::with_capacity(1));
+                list.insert(list.partition_point(|listed| *listed < value), value);
+            }
+            Self::Remove => {
+                let Some(list) = index.get_mut(&key) else { return };
+                if let Ok(position) = list.binary_search(&value) {
+                    list.remove(position);
+                }
+                if list.is_empty() {
+                    index.remove(&key);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const LINES: &str = "c0ffee 10.1.0.2 fd00::2 web,Db,c0ffee,a9bcd915bbe82469\n@192.0.2.2/cafe 10.1.2.2  web,cafe\n";
+
+    #[test]
+    fn names_are_found_with_and_without_the_network() {
+        let mut network = Network::new("Shop");
+        network.replace_containers("", LINES);
+        for name in ["db", "db.shop", "c0ffee"] {
+            assert_eq!(network.resolve(name).map(<[_]>::len), Some(2), "{name}");
+        }
+        assert_eq!(network.resolve("web").map(<[_]>::len), Some(3));
+        for name in ["a9bcd915bbe82469", "shop", "dbshop", "db.other", ""] {
+            assert_eq!(network.resolve(name), None, "{name}");
+        }
+        assert_eq!(network.name_of([10, 1, 0, 2].into()), Some("web.shop"));
+        assert_eq!(network.name_of([10, 1, 0, 9].into()), None);
+    }
+
+    #[test]
+    fn an_address_has_a_name_in_a_network_whose_name_is_too_long_for_dns() {
+        let mut network = Network::new(&"n".repeat(64));
+        network.replace_containers("", LINES);
+        assert_eq!(network.name_of([10, 1, 0, 2].into()), Some("web"));
+    }
+
+    proptest! {
+        /// The files share few names and addresses, so one address is often on two hosts.
+        #[test]
+        fn changes_give_the_same_index_as_reading_all_files(
+            changes in proptest::collection::vec((0usize..3, "(@?[ab] 10\\.0\\.0\\.[12]  [xy](,[xyz]){0,2}\n){0,3}"), 0..12),
+        ) {
+            let (mut files, mut changed) = ([const { String::new() }; 3], Network::new("web"));
+            for (file, text) in changes {
+                changed.replace_containers(&files[file], &text);
+                files[file] = text;
+            }
+            let mut read = Network::new("web");
+            files.iter().for_each(|text| read.replace_containers("", text));
+            prop_assert_eq!((changed.names, changed.reverse), (read.names, read.reverse));
+        }
+    }
+}

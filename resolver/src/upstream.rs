@@ -1,0 +1,192 @@
+//! The upstream servers, and the exchange of a query with one of them.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::Path;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use dns::ResolvConf;
+use nix::errno::Errno;
+use nix::net::if_::if_nametoindex;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, timeout_at};
+
+use crate::forward::{Exchange, Health};
+use crate::message::{Query, Transport};
+use crate::networks::Version;
+
+/// The port of DNS.
+pub(crate) const PORT: u16 = 53;
+/// After this time, a query is sent again by UDP, because packets get lost.
+const RETRANSMISSION: Duration = Duration::from_secs(2);
+/// The smallest buffer for a response by UDP, in bytes. Some servers send more than the query accepts.
+const MIN_BUFFER: u16 = 4096;
+
+/// The network namespace from which a server is asked.
+#[derive(Debug)]
+pub(crate) enum Origin {
+    Host,
+    /// That of this socket.
+    Sandbox(Weak<UdpSocket>),
+    /// The host, but only while this health, that of the server for a sandbox, has no response.
+    HostInstead(Rc<Health>),
+}
+
+/// The health of the servers that are asked from one network namespace.
+#[derive(Debug, Default)]
+pub(crate) struct HealthByServer(RefCell<BTreeMap<SocketAddr, Rc<Health>>>);
+
+/// What all forwarded queries share.
+#[derive(Debug, Default)]
+pub(crate) struct Upstream {
+    /// The version of `/etc/resolv.conf`, and its servers.
+    resolv_conf: RefCell<(Option<Version>, Vec<SocketAddr>)>,
+    /// The health of the servers that the host asks.
+    pub(crate) health: HealthByServer,
+    /// The source port and the id of each query that is on its way.
+    sent: RefCell<BTreeSet<(u16, [u8; 2])>>,
+}
+
+/// Lists a query in [`Upstream::sent`] until it is dropped.
+struct SentQuery<'a> {
+    upstream: &'a Upstream,
+    port: u16,
+    id: [u8; 2],
+}
+
+impl HealthByServer {
+    pub(crate) fn get(&self, server: SocketAddr) -> Rc<Health> {
+        Rc::clone(self.0.borrow_mut().entry(server).or_default())
+    }
+}
+
+impl Upstream {
+    /// The servers in `/etc/resolv.conf`. Without any, the host itself is asked, see resolv.conf(5).
+    pub(crate) fn host_servers(&self) -> Vec<SocketAddr> {
+        let version = Version::of(Path::new(ResolvConf::PATH));
+        let (known_version, servers) = &mut *self.resolv_conf.borrow_mut();
+        if *known_version != version || servers.is_empty() {
+            *known_version = version;
+            *servers = ResolvConf::read().nameservers.iter().filter_map(|text| parse_server(text)).collect();
+        }
+        if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers.clone() }
+    }
+
+    /// Whether this process has sent a query that it has received: an upstream server is one of its own addresses.
+    pub(crate) fn has_sent(&self, query: &Query, peer: SocketAddr) -> bool {
+        self.sent.borrow().contains(&(peer.port(), query.id()))
+    }
+
+    /// Prepares the exchange of a query with a server.
+    pub(crate) fn exchange(self: &Rc<Self>, query: &Rc<Query>, server: SocketAddr, origin: Origin) -> Exchange {
+        let (upstream, query) = (Rc::clone(self), Rc::clone(query));
+        Box::pin(async move {
+            let socket = origin.connect(server, query.transport)?;
+            match query.transport {
+                Transport::Udp => upstream.exchange_by_udp(&query, UdpSocket::from_std(socket.into())?).await,
+                Transport::Tcp => upstream.exchange_by_tcp(&query, TcpStream::from_std(socket.into())?).await,
+            }
+        })
+    }
+
+    async fn exchange_by_udp(&self, query: &Query, socket: UdpSocket) -> io::Result<Vec<u8>> {
+        let sent = SentQuery::new(self, socket.local_addr()?.port());
+        let message = query.with_id(sent.id);
+        loop {
+            // tokio would first wait for epoll to report that the new socket is writable.
+            socket::send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
+            if let Ok(result) = timeout_at(Instant::now() + RETRANSMISSION, receive(&socket, query, sent.id)).await {
+                return result;
+            }
+        }
+    }
+
+    async fn exchange_by_tcp(&self, query: &Query, mut stream: TcpStream) -> io::Result<Vec<u8>> {
+        let sent = SentQuery::new(self, stream.local_addr()?.port());
+        let message = query.with_id(sent.id);
+        let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+        stream.write_all(&[&length.to_be_bytes(), message.as_slice()].concat()).await?;
+
+        let mut response = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut response).await?;
+        query.accept_response(sent.id, response).ok_or_else(|| io::Error::other("not the response to the query"))
+    }
+}
+
+/// Receives datagrams until one is the response to a query that was sent with `id`.
+async fn receive(socket: &UdpSocket, query: &Query, id: [u8; 2]) -> io::Result<Vec<u8>> {
+    loop {
+        let mut message = Vec::with_capacity(query.udp_size().max(MIN_BUFFER).into());
+        socket.recv_buf(&mut message).await?;
+        if let Some(response) = query.accept_response(id, message) {
+            return Ok(response);
+        }
+    }
+}
+
+impl<'a> SentQuery<'a> {
+    /// Chooses a random id. With the kernel's random port, nobody can forge the response.
+    fn new(upstream: &'a Upstream, port: u16) -> Self {
+        let id = rand::random();
+        upstream.sent.borrow_mut().insert((port, id));
+        Self { upstream, port, id }
+    }
+}
+
+impl Drop for SentQuery<'_> {
+    fn drop(&mut self) {
+        self.upstream.sent.borrow_mut().remove(&(self.port, self.id));
+    }
+}
+
+impl Origin {
+    /// Opens a socket that is connected to a server, or for TCP begins to connect.
+    fn connect(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
+        match self {
+            Self::HostInstead(health) if health.is_reachable.get() => Err(io::ErrorKind::AlreadyExists.into()),
+            Self::Host | Self::HostInstead(_) => connect(server, transport),
+            Self::Sandbox(listening) => {
+                let listening = listening.upgrade().ok_or(io::ErrorKind::NotFound)?;
+                linux::run_in_netns_of(listening.as_fd(), || connect(server, transport))?
+            }
+        }
+    }
+}
+
+/// Connects a non-blocking socket in the network namespace of this thread.
+fn connect(server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
+    let family = if server.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let kind = if transport == Transport::Udp { SockType::Datagram } else { SockType::Stream };
+    let socket = socket::socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
+    match socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(server)) {
+        Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Parses an address like `192.0.2.53`, or `fe80::1%eth0` with the interface by which it is reached.
+fn parse_server(text: &str) -> Option<SocketAddr> {
+    let Some((address, interface)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse().ok()?, PORT));
+    };
+    let scope = interface.parse().ok().or_else(|| if_nametoindex(interface).ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_may_have_an_interface() {
+        let servers = ["192.0.2.53", "fd00::53", "fe80::1%lo", "x"].into_iter().filter_map(parse_server);
+        let servers: Vec<String> = servers.map(|server| server.to_string()).collect();
+        assert_eq!(servers, ["192.0.2.53:53", "[fd00::53]:53", "[fe80::1%1]:53"]);
+    }
+}
