@@ -4,6 +4,7 @@ mod arguments;
 mod commands;
 mod filter;
 mod graph;
+mod hosts;
 mod ingress_ports;
 mod inspect;
 mod output;
@@ -12,16 +13,18 @@ mod template;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::slice::from_ref;
 
 use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
 use cni::{Code, Error, Version};
-use commands::{connect, install, network, overlay, prune, repair, sandbox, status, upgrade};
+use commands::{cluster, connect, install, network, overlay, prune, repair, sandbox, status, upgrade};
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::privileges::require_root;
 use networks::prune::wait_for_deleted_sandboxes;
 use output::{Output, Style, escape_control_characters};
 use serde_json::json;
+use system::process::is_root;
 
 /// Executes the command line of this process. `units` are the names and contents of the systemd units to install.
 #[must_use]
@@ -53,6 +56,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
             require_root().and_then(|()| sandbox::remove(&runtime, &name, force, style))
         }
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
+        Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
         Command::Overlay => require_root().and_then(|()| overlay::overlay(style)),
         Command::Completion { shell } => {
             let script = arguments::completion(shell);
@@ -85,6 +89,14 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     if command.is_change() {
         prepare_change()?;
     }
+    let names = if let NetworkCommand::Create(arguments) = &command {
+        Some(from_ref(&arguments.name))
+    } else {
+        command.networks()
+    };
+    if is_root() {
+        names.into_iter().flatten().for_each(|name| docker_driver::learn_name(runtime, name));
+    }
 
     match command {
         NetworkCommand::Create(arguments) => network::create(runtime, arguments),
@@ -107,7 +119,13 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             connect::check(runtime, arguments, style)
         }
         // It depends on the network whether this needs root.
-        NetworkCommand::Status { network } => status::status(runtime, &network, style),
+        NetworkCommand::Status { network: Some(network) } => {
+            visit_all(runtime, |runtime| status::of_network(runtime, &network, style))
+        }
+        NetworkCommand::Status { network: None } => {
+            require_root()?;
+            visit_all(runtime, |runtime| status::of_host(runtime, style))
+        }
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;
@@ -153,7 +171,7 @@ fn print_output(output: &Output, json: bool) -> Result<(), Error> {
     }
 }
 
-/// Prints an error. One without a message is only the exit status of `cnm network exists`.
+/// Prints an error. One without a message is only an exit status, like that of `cnm network exists`.
 fn print_error(error: &Error, json: bool) {
     if error.msg.is_empty() {
         return;

@@ -21,6 +21,12 @@ impl Output {
     pub(crate) fn new(text: String, json: Value) -> Self {
         Self { text, json, errors: Vec::new() }
     }
+
+    /// Sets the exit status to 1 if the output describes a problem.
+    pub(crate) fn with_problems(mut self, has_problems: bool) -> Self {
+        self.errors.extend(has_problems.then(|| Error::config("")));
+        self
+    }
 }
 
 /// Whether the text has colours.
@@ -64,6 +70,12 @@ impl Style {
     pub(crate) fn field(self, label: &str, value: &str, remark: &str) -> String {
         let remark = if remark.is_empty() { String::new() } else { format!("  {}", self.dim(remark)) };
         format!("  {}{value}{remark}\n", self.dim(&format!("{label:<13}")))
+    }
+
+    /// An empty line, then a problem with its remedy.
+    pub(crate) fn problem(self, msg: &str, details: &str) -> String {
+        let [msg, details] = [msg, details].map(escape_control_characters);
+        format!("\n{} {msg}\n  {details}\n", self.bold_red("problem:"))
     }
 
     /// A table with a line of headings. Empty cells are printed as `-`. The last column is not padded.

@@ -41,7 +41,9 @@ pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -
             Exit::Terminated => return Ok(()),
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
-                process.previous_address = Some((address.ip(), Instant::now()));
+                // A host that gets its previous address back has nothing to correct.
+                let has_returned = process.previous_address.is_some_and(|(previous, _)| own_address::has(previous));
+                process.previous_address = (!has_returned).then(|| (address.ip(), Instant::now()));
                 is_behind_nat = false;
             }
         }
@@ -86,7 +88,7 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
         tokio::select! {
             () = tokio::time::sleep_until(end) => return None,
             signal = process.signals.next() => return Some(signal),
-            pending = process.server.next() => if pending.request == (Request::Status {}) {
+            pending = process.server.next() => if matches!(pending.request, Request::Status {} | Request::Examine {}) {
                 let problem = local_problem(reason, "the agent waits for it, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             },

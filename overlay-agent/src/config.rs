@@ -6,19 +6,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use agent_protocol::AGENT_PORT;
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use ipnet::IpNet;
 use serde::Deserialize;
 use tracing::warn;
 
 use crate::transport::{KEY_SIZE, Keys};
 use crate::wireguard::PresharedKeys;
 
-/// Where the configuration is, unless `--config` names another file.
-pub const DEFAULT_PATH: &str = "/etc/overlay-agent.toml";
-/// Default UDP port. 4789 is VXLAN's port, and 7946 that of Docker's control plane.
-const DEFAULT_PORT: u16 = 4794;
 /// The settings that the file may have.
 const SETTINGS: [&str; 7] = ["address", "insecure", "key", "metrics", "name", "port", "seeds"];
 
@@ -27,6 +25,10 @@ const SETTINGS: [&str; 7] = ["address", "insecure", "key", "metrics", "name", "p
 pub struct Config {
     /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
     pub seeds: Vec<String>,
+    /// The seeds that can never be contacted, one sentence each. The agent runs without them, and `--check` fails.
+    pub(crate) mistakes: Vec<String>,
+    /// The keys as the file has them, for tokens.
+    pub(crate) encoded_keys: Vec<String>,
     /// The keys that encrypt the datagrams.
     pub(crate) keys: Keys,
     /// What WireGuard gets from them. Empty without a key: then no network is encrypted.
@@ -45,9 +47,8 @@ pub struct Config {
 
 #[derive(Deserialize)]
 struct ConfigFile {
-    #[serde(default)]
-    seeds: Vec<String>,
-    key: Option<KeySetting>,
+    seeds: Option<Strings>,
+    key: Option<Strings>,
     #[serde(default)]
     insecure: bool,
     address: Option<IpAddr>,
@@ -57,10 +58,24 @@ struct ConfigFile {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a key, or a list of keys")]
-enum KeySetting {
+#[serde(untagged, expecting = "a string in quotes, or a list of them")]
+enum Strings {
     Single(String),
     List(Vec<String>),
+}
+
+impl Strings {
+    /// The values. A string may have several, with commas or spaces between them.
+    fn split(setting: Option<Self>) -> Vec<String> {
+        let strings = match setting {
+            Some(Self::Single(string)) => vec![string],
+            Some(Self::List(strings)) => strings,
+            None => Vec::new(),
+        };
+        let is_separator = |character: char| character.is_whitespace() || ",;\u{200b}".contains(character);
+        let values = strings.iter().flat_map(|string| string.split(is_separator));
+        values.filter(|value| !value.is_empty()).map(str::to_owned).collect()
+    }
 }
 
 impl Config {
@@ -69,14 +84,15 @@ impl Config {
     /// # Errors
     /// When it does not exist or is not valid. The error says how to correct it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let text = match std::fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
-                "{} does not exist: copy conf-examples/overlay-agent.toml there, and set `key` and `seeds`",
-                path.display()
-            ),
+        let text = match system::text::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                bail!("{} does not exist: `cnm cluster init` and `cnm cluster join` write it", path.display())
+            }
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
-        let config = Self::parse(&text).with_context(|| format!("{} is not valid", path.display()))?;
+        let config = system::text::parse_typed(&text, Self::parse)
+            .with_context(|| format!("{} is not valid", path.display()))?;
+        config.mistakes.iter().for_each(|mistake| warn!("{}: {mistake}", path.display()));
 
         let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
         if mode & 0o077 != 0 && !config.insecure {
@@ -105,14 +121,29 @@ impl Config {
             );
         }
 
-        let keys = decode_keys(file.key, file.insecure)?;
+        let port = file.port.unwrap_or(AGENT_PORT);
+        let (mut seeds, mut mistakes) = (Vec::new(), Vec::new());
+        for seed in Strings::split(file.seeds) {
+            match parse_seed(&seed, port) {
+                Ok(host) => seeds.push(host.to_owned()),
+                Err(reason) => {
+                    mistakes.push(format!("seed {seed:?} {reason}"));
+                    seeds.push(seed);
+                }
+            }
+        }
+
+        let encoded_keys = Strings::split(file.key);
+        let keys = decode_keys(&encoded_keys, file.insecure)?;
         Ok(Self {
-            seeds: file.seeds,
+            seeds,
+            mistakes,
+            encoded_keys,
             preshared_keys: PresharedKeys::new(&keys),
             keys: if file.insecure { Keys::insecure() } else { Keys::new(&keys) },
             insecure: file.insecure,
             address: file.address,
-            port: file.port.unwrap_or(DEFAULT_PORT),
+            port,
             name: file.name.map_or_else(read_host_name, Ok)?,
             metrics: file.metrics,
         })
@@ -122,7 +153,7 @@ impl Config {
 impl fmt::Debug for Config {
     /// Omits the secret keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seeds, keys: _, preshared_keys: _, insecure: _, address, port, name, metrics } = self;
+        let Self { seeds, address, port, name, metrics, .. } = self;
         write!(f, "{name}: seeds {seeds:?}, address {address:?}, port {port}, metrics {metrics:?}")
     }
 }
@@ -142,14 +173,31 @@ fn check_setting(name: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The keys in the file. Empty with `insecure = true`.
-fn decode_keys(key: Option<KeySetting>, insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
-    let encoded = match key {
-        Some(KeySetting::Single(key)) => vec![key],
-        Some(KeySetting::List(keys)) => keys,
-        None => vec![],
+/// The address or name of a seed, without a prefix length, brackets, or the agents' `port`.
+fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
+    if seed.parse::<IpNet>().is_ok() {
+        return Ok(seed.split('/').next().unwrap_or(seed));
+    }
+    let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
+        Some((host, other)) if other.parse() == Ok(port) => host,
+        Some((_, other)) if other.parse::<u16>().is_ok() => {
+            return Err(format!("has another port than {port}: all hosts need the same, which `port` sets"));
+        }
+        _ => seed,
     };
 
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let has_only_digits = host.chars().all(|character| character.is_ascii_digit() || character == '.');
+    let is_name = host.chars().all(|character| character.is_ascii_alphanumeric() || "-._".contains(character));
+    if host.parse::<IpAddr>().is_ok() || (is_name && !has_only_digits) {
+        Ok(host)
+    } else {
+        Err("is neither an IP address nor a host name".to_owned())
+    }
+}
+
+/// Decodes the keys in the file. There are none with `insecure = true`.
+fn decode_keys(encoded: &[String], insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
     match (encoded.is_empty(), insecure) {
         (true, false) => bail!(
             "no key: run `overlay-agent --new-key` once, and write `key = \"…\"` with its output to the file on all hosts. \
@@ -188,8 +236,26 @@ mod tests {
     fn a_key_and_seeds_are_enough() {
         let config = Config::parse(&format!("seeds = ['192.0.2.1', 'web2']\nkey = '{}'", new_key())).unwrap();
         assert_eq!(config.seeds, ["192.0.2.1", "web2"]);
-        assert_eq!((config.port, config.address, config.metrics), (DEFAULT_PORT, None, None));
+        assert_eq!((config.port, config.address, config.metrics), (AGENT_PORT, None, None));
         assert_eq!(config.name, read_host_name().unwrap());
+    }
+
+    #[test]
+    fn seeds_are_read_as_people_type_them() {
+        let seeds = |text: &str| Config::parse(&format!("insecure = true\nseeds = {text}")).unwrap();
+        for text in [
+            "'192.0.2.2, fd00::3 web'",
+            "[' 192.0.2.2/24', '[fd00::3]:4794;web:4794\u{a0}']",
+            "['192.0.2.2:4794', '[fd00::3]', 'web', '']",
+        ] {
+            assert_eq!(seeds(text).seeds, ["192.0.2.2", "fd00::3", "web"], "{text}");
+            assert_eq!(seeds(text).mistakes, Vec::<String>::new());
+        }
+        for (text, mistake) in
+            [("'web:7946'", "another port"), ("'192.0.2.256'", "neither"), ("'https://web'", "neither")]
+        {
+            assert!(seeds(text).mistakes[0].contains(mistake), "{text}");
+        }
     }
 
     #[test]

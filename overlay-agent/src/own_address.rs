@@ -48,6 +48,11 @@ pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr
     if is_used { None } else { source_address(seeds) }
 }
 
+/// Whether this host has an address.
+pub(crate) fn has(address: IpAddr) -> bool {
+    std::net::UdpSocket::bind((address, 0)).is_ok()
+}
+
 /// The source address of packets to the first seed that has a route, or else to other networks with the address family
 /// of a seed.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {

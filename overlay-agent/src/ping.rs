@@ -135,7 +135,7 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
 /// Makes the kernel and routers drop packets that are too large, instead of fragmenting them.
 ///
 /// `IP_PMTUDISC_PROBE` also ignores the path MTU that the kernel has learnt from a router, because it may be outdated.
-fn forbid_fragments(socket: &UdpSocket, host: IpAddr) -> nix::Result<()> {
+pub(crate) fn forbid_fragments(socket: &UdpSocket, host: IpAddr) -> nix::Result<()> {
     if host.is_ipv4() {
         return setsockopt(socket, IpMtuDiscover, &libc::IP_PMTUDISC_PROBE);
     }

@@ -4,7 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
+use agent_protocol::token::Token;
+use anyhow::{Context, ensure};
 use clap::Parser;
 use system::daemon::watch_binary;
 use system::log::{self, Level};
@@ -13,9 +14,9 @@ use tracing::{Metadata, error, info};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::agent;
 use crate::config::{self, Config};
 use crate::signals::Signals;
+use crate::{agent, own_address};
 
 /// Tells the other hosts of overlay networks where this host's containers are, and writes theirs to the kernel.
 ///
@@ -24,7 +25,7 @@ use crate::signals::Signals;
 #[command(version)]
 struct Arguments {
     /// Configuration file
-    #[arg(long, value_name = "FILE", default_value = config::DEFAULT_PATH)]
+    #[arg(long, value_name = "FILE", default_value = agent_protocol::CONFIG_FILE)]
     config: PathBuf,
     /// Socket for the plugin vxlan-overlay and for `cnm overlay`
     #[arg(long, value_name = "FILE", default_value = model::OVERLAY_AGENT_SOCKET)]
@@ -38,6 +39,9 @@ struct Arguments {
     /// Check the configuration file, and exit
     #[arg(long)]
     check: bool,
+    /// Print the token with which other hosts join this one's cluster, and exit
+    #[arg(long)]
+    token: bool,
 }
 
 /// Reads the command line, and runs until a signal ends the process.
@@ -106,12 +110,23 @@ fn print_new_key() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+#[expect(clippy::print_stdout, reason = "the token is the output")]
+async fn print_token(config: &Config) -> anyhow::Result<()> {
+    let seeds = vec![own_address::find(config).await?];
+    println!("{}", Token { port: config.port, seeds, keys: config.encoded_keys.clone() });
+    Ok(())
+}
+
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {
-        Config::read(&arguments.config)?;
+        let config = Config::read(&arguments.config)?;
+        ensure!(config.mistakes.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
         info!("{} is valid", arguments.config.display());
         return Ok(());
+    }
+    if arguments.token {
+        return print_token(&Config::read(&arguments.config)?).await;
     }
     agent::run(&arguments.config, &arguments.socket, &arguments.state, signals).await
 }

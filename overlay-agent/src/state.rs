@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent_protocol::HostSubnets;
+use agent_protocol::{Check, HostSubnets, LocalSource};
 use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,16 @@ struct SavedClaim {
     host_subnets: Option<HostSubnets>,
     /// Until when the host subnets belong to this host if the agent does not run (Unix time).
     expires: u64,
+    /// The tunnel of the last ADD or CHECK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tunnel: Option<SavedTunnel>,
+}
+
+/// The tunnel address of a network, which ADD uses when the agent does not run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct SavedTunnel {
+    address: IpAddr,
+    source: LocalSource,
 }
 
 impl StateFile {
@@ -123,18 +133,26 @@ impl StateDirectory {
         for (&vni, own) in cluster.claims() {
             if self.claims.get(&vni).is_none_or(|saved| saved.own != *own) {
                 let host_subnets = cluster.host_subnets(vni);
-                self.claims.insert(vni, SavedClaim { own: own.clone(), host_subnets, expires: own.expires() });
+                let tunnel = self.claims.get(&vni).and_then(|saved| saved.tunnel);
+                self.claims.insert(vni, SavedClaim { own: own.clone(), host_subnets, expires: own.expires(), tunnel });
                 self.save(StateFile::Claim(vni));
             }
         }
     }
 
-    /// Saves what the agent answers to ADD, if it has changed.
-    pub(crate) fn save_host_subnets(&mut self, vni: Vni, host_subnets: Option<&HostSubnets>) {
-        if let Some(saved) = self.claims.get_mut(&vni).filter(|saved| saved.host_subnets.as_ref() != host_subnets) {
-            saved.host_subnets = host_subnets.cloned();
-            self.save(StateFile::Claim(vni));
+    /// Saves the tunnel of an accepted request, and what the agent answers to ADD, if they have changed.
+    pub(crate) fn save_admission(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
+        let Some(saved) = self.claims.get_mut(&check.vni) else { return };
+        let tunnel = check.local_source.map(|source| SavedTunnel { address: check.local, source }).or(saved.tunnel);
+        if saved.host_subnets.as_ref() != host_subnets || saved.tunnel != tunnel {
+            (saved.host_subnets, saved.tunnel) = (host_subnets.cloned(), tunnel);
+            self.save(StateFile::Claim(check.vni));
         }
+    }
+
+    /// What selects the tunnel address of a network, if a plugin has reported it.
+    pub(crate) fn local_source(&self, vni: Vni) -> Option<LocalSource> {
+        Some(self.claims.get(&vni)?.tunnel?.source)
     }
 
     /// Saves the other hosts, if they have changed.

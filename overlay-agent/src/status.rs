@@ -40,6 +40,9 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
 
     let statistics = members.statistics();
     Status {
+        name: Some(own_name.to_owned()),
+        address: Some(members.own_address()),
+        subnets: members.own_subnets(),
         hosts,
         networks,
         sent_bytes: statistics.sent,
@@ -65,6 +68,8 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         round_trip_seconds: None,
         encryption: encryption(member, local),
         tunnel_addresses: member.vteps(),
+        subnets: member.subnets(),
+        ports: Vec::new(),
     });
     let down = members.hosts_down().map(|host| Host {
         name: host.name.clone(),
@@ -76,6 +81,8 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         round_trip_seconds: None,
         encryption: None,
         tunnel_addresses: host.vteps.clone(),
+        subnets: host.subnets(),
+        ports: Vec::new(),
     });
     up.chain(down).collect()
 }

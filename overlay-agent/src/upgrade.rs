@@ -15,6 +15,12 @@ pub(crate) fn agent_version(advertised: Option<&str>) -> String {
     advertised.unwrap_or("0.1.0").to_owned()
 }
 
+/// Whether the agent of another host is 1d1cf5d or 22bfaad. Their tunnels use the default route, and they take no part
+/// in port tests.
+pub(crate) fn is_first_version(advertised: Option<&str>) -> bool {
+    agent_version(advertised) == "0.1.0"
+}
+
 /// The address that selects the host subnet of a host without a claim ([`model::preferred_part`]).
 ///
 /// A host of 1d1cf5d has that subnet in every network. After its upgrade, it has it in the networks in which it has a

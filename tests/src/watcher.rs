@@ -1,5 +1,6 @@
 //! `cnm repair --watch` on a host.
 
+use crate::process::{CONDITION_TIMEOUT, repeat};
 use crate::{Host, Running, eventually};
 
 const LOG: &str = "/run/repair.log";
@@ -10,6 +11,24 @@ pub struct Watcher<'a> {
     host: &'a Host,
     /// Its process.
     pub process: Running,
+    /// Must be after `process`.
+    _plugins: BatchPlugins<'a>,
+}
+
+/// Waits in its drop for the plugins that a killed watcher has left. They end when they find their input closed.
+#[derive(Debug)]
+struct BatchPlugins<'a>(&'a Host);
+
+impl Drop for BatchPlugins<'_> {
+    fn drop(&mut self) {
+        // A process without a command line is ending. Ignore the timeout: the host reports what is left.
+        let is_left = |(_, line): &(i32, String)| line.is_empty() || line.contains("--batch");
+        let _ =
+            repeat(
+                CONDITION_TIMEOUT,
+                || if self.0.processes().iter().any(is_left) { Err(String::new()) } else { Ok(()) },
+            );
+    }
 }
 
 impl<'a> Watcher<'a> {
@@ -20,7 +39,7 @@ impl<'a> Watcher<'a> {
         let command =
             format!("NETCONFPATH={networks} CNI_PATH={directory} exec {directory}/cnm repair --watch 2>{LOG}");
         host.write_file(LOG, "");
-        let watcher = Self { host, process: host.start("sh", &["-c", &command]) };
+        let watcher = Self { host, process: host.start("sh", &["-c", &command]), _plugins: BatchPlugins(host) };
         watcher.wait_for("is watching");
         watcher
     }

@@ -56,7 +56,7 @@ pub(crate) struct GraphArguments {
     /// Names or IDs of networks. Default: all, but built-in networks only if they have containers
     #[arg(value_name = "NETWORK", add = ArgValueCandidates::new(candidates::networks))]
     pub(crate) networks: Vec<String>,
-    /// Print an SVG image instead of a text
+    /// Print an SVG image instead of a text. It also has the other hosts of the cluster
     #[arg(long)]
     pub(crate) svg: bool,
     /// Draw all containers of large networks

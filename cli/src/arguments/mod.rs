@@ -3,6 +3,7 @@
 
 mod attachment;
 mod candidates;
+mod cluster;
 mod create;
 mod listing;
 mod maintenance;
@@ -22,6 +23,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{ArgValueCandidates, Shell};
+pub(crate) use cluster::ClusterCommand;
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
 pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments};
@@ -78,6 +80,9 @@ pub(crate) enum Command {
     /// Manage sandboxes. They are the named network namespaces of `ip netns`
     #[command(subcommand)]
     Sandbox(SandboxCommand),
+    /// Manage the cluster: the hosts that share overlay networks
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Display the hosts and containers of overlay networks
     ///
     /// The information is that of overlay-agent on this host. Problems with other hosts are listed at the end, for
@@ -147,14 +152,15 @@ pub(crate) enum NetworkCommand {
     ///
     /// The error names the first difference, for example a missing address or firewall rule.
     Check(AttachmentArguments),
-    /// Check that containers can be connected to a network
+    /// Examine the host, or one network, and print each problem with its remedy
     ///
-    /// The error names what is missing, for example a kernel module, or a free address. Of plugins that do not support
-    /// CNI 1.1.0, check only that they are installed and support the cniVersion of the network.
+    /// Checks the daemons, that containers can be connected to each network, that connected ones are intact, and the
+    /// way to each other host: round-trip time, VXLAN port and path MTU. The exit status is 1 if there is a problem. Of
+    /// plugins that do not support CNI 1.1.0, checks only that they are installed and support the network's cniVersion.
     Status {
-        /// Name or ID of the network
+        /// Name or ID of the network. Default: the whole host
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
-        network: String,
+        network: Option<String>,
     },
     /// Remove unused networks, and everything that belongs to deleted containers
     ///
@@ -218,7 +224,7 @@ impl NetworkCommand {
             Self::Connect(arguments) => from_ref(&arguments.attachment.network),
             Self::Disconnect(arguments) | Self::Del(arguments) => from_ref(&arguments.attachment.network),
             Self::Check(arguments) => from_ref(&arguments.network),
-            Self::Status { network } => from_ref(network),
+            Self::Status { network } => network.as_slice(),
             Self::Prune(arguments) => arguments.network.as_slice(),
             Self::Repair(arguments) => arguments.network.as_slice(),
             Self::Create(_) | Self::Exists { .. } | Self::Update { .. } | Self::Reload { .. } => return None,

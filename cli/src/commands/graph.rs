@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use cni::Error;
 use libcni::cache::{Attachment, NetnsState, attached_to};
-use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
 use linux::Linux;
+use networks::agent;
 use networks::host_ports::mapping_field;
 use networks::ingress::has_ingress;
 use networks::properties::driver;
@@ -18,7 +18,7 @@ use system::process::is_root;
 use system::progress;
 
 use crate::arguments::GraphArguments;
-use crate::graph::{Container, Network, svg, text};
+use crate::graph::{Container, Network, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Output, Style};
 
@@ -45,7 +45,10 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         }
     }
 
-    let ports = ports_of_all_hosts(&configurations);
+    // The image has the other hosts, and tests the way to them.
+    let needs_agent = is_root() && (arguments.svg || configurations.iter().any(has_ingress));
+    let status = needs_agent.then(|| agent::status(arguments.svg).ok()).flatten().unwrap_or_default().0;
+    let ports = ports_of_hosts(&status);
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
         let mut network = Network::default();
@@ -73,18 +76,12 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         networks.push(Network { name, ..network });
     }
 
-    let text = if arguments.svg { svg::draw(&networks) } else { text::draw(&networks, style) };
+    let text = if arguments.svg {
+        svg::draw(&cluster::hosts(&networks, &status, !arguments.no_trunc), &networks)
+    } else {
+        text::draw(&networks, style)
+    };
     Ok(Output::new(text, json!(networks)))
-}
-
-/// The ports of overlays that all hosts publish. None if `overlay-agent` does not answer.
-fn ports_of_all_hosts(configurations: &[NetworkConfig]) -> Vec<PublishedPort> {
-    if !configurations.iter().any(has_ingress) {
-        return Vec::new();
-    }
-    let status = plugin::ask_overlay_agent(r#"{"status": {}}"#).ok();
-    let status = status.and_then(|answer| serde_json::from_str(&answer).ok());
-    status.map(|status| ports_of_hosts(&status)).unwrap_or_default()
 }
 
 fn describe_port(port: &PublishedPort) -> String {

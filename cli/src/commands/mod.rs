@@ -1,5 +1,6 @@
 //! The commands of `cnm`. Each function returns what its command prints.
 
+pub(crate) mod cluster;
 pub(crate) mod connect;
 pub(crate) mod graph;
 pub(crate) mod install;

@@ -10,6 +10,7 @@ use libcni::sandbox::short_name;
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{check_removable, remove_network};
+use networks::shared::{self, is_of_other_hosts};
 use networks::store::{self, podman::is_here};
 use serde_json::{Value, json};
 use system::progress;
@@ -34,6 +35,11 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
         let network = match store::network_among(runtime, &networks, argument) {
             // Like Docker: with --force, a missing network is no error.
             Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
+            // `ls` lists it, so a script may pass it.
+            Err(_) if shared::find(runtime, argument).is_some() => {
+                eprintln!("note: {argument} exists only on other hosts; remove it there");
+                continue;
+            }
             network => network,
         };
         match network.and_then(|network| remove_one(runtime, &network, arguments.force).map(|()| network)) {
@@ -66,6 +72,7 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
     let mut networks = store::networks(runtime)?;
+    networks.extend(shared::list(runtime, &networks));
     let attachments = runtime.readable_attachments()?;
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // The fields of a network, for headings: there may be no line. The default networks always exist.
@@ -132,7 +139,7 @@ fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
         "scope": scope(network),
         "subnets": network.subnets(),
         "labels": metadata.labels,
-        "default": network.is_built_in(),
+        "default": network.is_built_in() && !is_of_other_hosts(network),
         "file": network.file,
         "endpoints": endpoints,
     })
@@ -153,7 +160,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
     let (mut networks, mut errors) = (Vec::new(), Vec::new());
     for argument in &arguments.networks {
-        match store::needed_network(runtime, argument) {
+        match store::needed_network(runtime, argument).or_else(|error| shared::find(runtime, argument).ok_or(error)) {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }
@@ -189,7 +196,11 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
-    let file = if network.is_built_in() { "(built in)".into() } else { network.file.to_string_lossy() };
+    let file = match network.is_built_in() {
+        true if is_of_other_hosts(network) => "(on other hosts)".into(),
+        true => "(built in)".into(),
+        false => network.file.to_string_lossy(),
+    };
     let mut text = format!("{}\n", style.bold(&network.name));
     for (label, value) in [
         ("driver", driver(network)),

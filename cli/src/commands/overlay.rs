@@ -2,11 +2,10 @@
 
 use agent_protocol::Problem;
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
-use cni::{Code, Error};
-use model::FIREWALL_LAYOUT;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use cni::Error;
+use networks::agent;
 
+use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Output, Style, escape_control_characters};
 
@@ -15,27 +14,7 @@ use crate::output::{Output, Style, escape_control_characters};
 /// # Errors
 /// If it does not answer.
 pub(crate) fn overlay(style: Style) -> Result<Output, Error> {
-    let answer = plugin::ask_overlay_agent(r#"{"status": {}}"#).map_err(|error| {
-        Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}"))
-            .with_details("start it with: systemctl start overlay-agent")
-    })?;
-    let invalid = |error| {
-        Error::new(Code::Decoding, format!("the answer of overlay-agent is invalid: {error}"))
-            .with_details("install the same version of overlay-agent and cnm")
-    };
-    let mut json: Value = serde_json::from_str(&answer).map_err(invalid)?;
-    // The agent of 1d1cf5d does not report its layout.
-    if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
-        && let Some(problems) = json["problems"].as_array_mut()
-    {
-        problems.push(json!({
-            "vni": null,
-            "host": null,
-            "msg": "overlay-agent is still running in the version before the upgrade",
-            "details": "restart it with: systemctl restart overlay-agent; containers stay connected",
-        }));
-    }
-    let status = Status::deserialize(&json).map_err(invalid)?;
+    let (status, json) = agent::status(false)?;
     Ok(Output::new(text(&status, style), json))
 }
 
@@ -60,19 +39,12 @@ fn text(status: &Status, style: Style) -> String {
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }
     for Problem { msg, details, .. } in &status.problems {
-        let (msg, details) = (escape_control_characters(msg), escape_control_characters(details));
-        text += &format!("\n{} {msg}\n  {details}\n", style.bold_red("problem:"));
+        text += &style.problem(msg, details);
     }
     text
 }
 
 fn host_row(host: &Host) -> [String; 7] {
-    let state = match host {
-        Host { alive: true, .. } => "running",
-        Host { down: true, .. } => "down",
-        Host { .. } => "silent",
-    };
-    let round_trip = host.round_trip_seconds.map(|seconds| format!("{:.1} ms", seconds * 1000.0));
     let encrypted = host.encryption.map(|encryption| match encryption {
         Encryption::All => "yes",
         Encryption::Some => "some networks",
@@ -81,21 +53,12 @@ fn host_row(host: &Host) -> [String; 7] {
     [
         escape_control_characters(&host.name),
         host.address.to_string(),
-        state.to_owned(),
+        agent_state(host).to_owned(),
         last_contact(host.silence_seconds),
-        round_trip.unwrap_or_default(),
+        round_trip(host),
         encrypted.unwrap_or_default().to_owned(),
         host.version.as_deref().map(escape_control_characters).unwrap_or_default(),
     ]
-}
-
-/// `4.0 s ago`, `7 min ago` or `5 h ago`.
-fn last_contact(seconds: f64) -> String {
-    match seconds {
-        0.0..120.0 => format!("{seconds:.1} s ago"),
-        120.0..7200.0 => format!("{:.0} min ago", seconds / 60.0),
-        _ => format!("{:.0} h ago", seconds / 3600.0),
-    }
 }
 
 fn endpoint_row(one: &Endpoint, network: &Network) -> [String; 5] {
@@ -106,6 +69,7 @@ fn endpoint_row(one: &Endpoint, network: &Network) -> [String; 5] {
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
     use serde_json::json;
 
     use super::*;

@@ -1,23 +1,70 @@
-//! `cnm status`: whether sandboxes can be connected to a network now.
+//! `cnm status`: the state of the host, or of one network.
 
 use cni::Error;
+use docker_driver::Containers;
 use libcni::runtime::Runtime;
-use networks::store;
+use networks::health::{self, Network, NetworkReport, Problem};
 use serde_json::json;
+use system::process::is_root;
 
-use crate::output::{Output, Style};
+use crate::hosts::tested_table;
+use crate::output::{Output, Style, sort_key};
+
+/// `cnm status`.
+pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
+    docker_driver::catch_up(runtime, Containers::New);
+    let mut report = health::examine_host(runtime)?;
+    report.networks.sort_by_cached_key(|network| sort_key(&network.name));
+
+    let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();
+    let mut tables = vec![style.table(["DAEMON", "STATE"], &daemons)];
+    if !report.networks.is_empty() {
+        let rows: Vec<_> = report.networks.iter().map(network_row).collect();
+        tables.push(style.table(["NETWORK", "DRIVER", "CONTAINERS", "STATE"], &rows));
+    }
+    if !report.hosts.is_empty() {
+        tables.push(tested_table(&report.hosts, style));
+    }
+
+    let mut text = tables.join("\n") + &problems_text(&report.problems, style);
+    if report.problems.is_empty() {
+        text += &format!("\n{}\n", style.green("no problems"));
+    }
+    Ok(Output::new(text, json!(report)).with_problems(!report.problems.is_empty()))
+}
+
+fn network_row(network: &Network) -> [String; 4] {
+    let state = if network.ready { "ready" } else { "has problems" };
+    [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
+}
 
 /// `cnm status NETWORK`.
-pub(crate) fn status(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
-    let network = store::needed_network(runtime, argument)?;
-    let has_status = networks::status::status(runtime, &network)?;
+pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
+    if is_root() {
+        docker_driver::catch_up(runtime, Containers::New);
+    }
+    let NetworkReport { network, has_status, problems } = health::examine_network(runtime, argument)?;
 
-    let mut text = style.green(&format!("{} is ready", network.name));
+    let mut text = if problems.is_empty() {
+        style.green(&format!("{} is ready", network.name))
+    } else {
+        format!("containers can be connected to {}, but it has problems", network.name)
+    };
     if !has_status {
         text += &format!(
             " (the plugins exist and support CNI {}; run as root, those that support CNI 1.1.0 also check the host)",
             network.version
         );
     }
-    Ok(Output::new(text + "\n", json!({"network": network.name, "ready": true, "asked": has_status})))
+    text += &format!("\n{}", problems_text(&problems, style));
+
+    let mut json = json!({"network": network.name, "ready": problems.is_empty(), "asked": has_status});
+    if !problems.is_empty() {
+        json["problems"] = json!(problems);
+    }
+    Ok(Output::new(text, json).with_problems(!problems.is_empty()))
+}
+
+fn problems_text(problems: &[Problem], style: Style) -> String {
+    problems.iter().map(|problem| style.problem(&problem.msg, &problem.details)).collect()
 }

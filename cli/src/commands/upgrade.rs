@@ -62,9 +62,7 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
 }
 
 pub(super) fn systemctl(arguments: &[&str]) -> io::Result<String> {
-    programs::find("systemctl", "systemd")
-        .and_then(|path| programs::run(&path, arguments, ""))
-        .map_err(io::Error::other)
+    programs::systemctl(arguments).map_err(io::Error::other)
 }
 
 /// Restarts a unit if it runs. `systemctl try-restart` fails for one that does not exist.

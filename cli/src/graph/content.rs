@@ -38,6 +38,26 @@ pub(crate) struct Container {
     pub(crate) problems: Vec<String>,
 }
 
+/// A host with its containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Host {
+    pub(crate) name: String,
+    /// The address of its agent, and the round-trip time.
+    pub(crate) details: Vec<String>,
+    pub(crate) problems: Vec<String>,
+    /// Its containers, by network. Only the names and the containers of these networks count.
+    pub(crate) networks: Vec<Network>,
+    /// The networks in which this host does not reach it.
+    pub(crate) broken_paths: Vec<BrokenPath>,
+}
+
+/// Why another host is not reached in a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BrokenPath {
+    pub(crate) network: String,
+    pub(crate) problem: String,
+}
+
 impl Network {
     /// Sorts the containers by name.
     pub(crate) fn sort(&mut self) {

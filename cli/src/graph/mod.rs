@@ -1,5 +1,6 @@
 //! The picture of `cnm graph`. [`text`] and [`svg`] draw it.
 
+pub(crate) mod cluster;
 mod content;
 pub(crate) mod svg;
 #[cfg(test)]

@@ -1,99 +1,211 @@
-//! Draws networks as an SVG image. It has its own background, so that it can be read on light and dark pages.
+//! Draws hosts, their containers and their networks as an SVG image. `layout-rs` places the boxes and routes the lines.
+//! The image has its own background, so that it can be read on light and dark pages.
 
-use super::content::{Container, Network, fit, wrap};
+use std::collections::BTreeMap;
 
-/// How many boxes for containers are in one row.
-const COLUMNS: usize = 3;
+use layout::adt::dag::NodeHandle;
+use layout::core::base::Orientation;
+use layout::core::format::{ClipHandle, RenderBackend};
+use layout::core::geometry::{Point, Position};
+use layout::core::style::StyleAttr;
+use layout::std_shapes::shapes::{Arrow, Element, ShapeKind};
+use layout::topo::layout::VisualGraph;
+
+use super::content::{Container, Host, Network, fit, wrap};
+
 /// Sizes in pixels.
-const BOX_WIDTH: usize = 300;
-const GAP: usize = 16;
-const LINE_HEIGHT: usize = 17;
-/// The networks and the image have a margin of one gap each.
-const WIDTH: usize = COLUMNS * (BOX_WIDTH + GAP) + 3 * GAP;
-/// How many characters fit into a box (an IPv6 address), and into a line of the whole width.
-const BOX_CHARACTERS: usize = 39;
-const LINE_CHARACTERS: usize = 125;
+const CHARACTER_WIDTH: f64 = 7.3;
+const LINE_HEIGHT: f64 = 17.0;
+const PADDING: f64 = 9.0;
+const MARGIN: f64 = 16.0;
+/// The free space around a box, across and along the columns.
+const SPACE: [f64; 2] = [90.0, 16.0];
+/// How many characters fit into a line: an IPv6 address.
+const CHARACTERS: usize = 39;
+/// With more boxes, the library does not search for the order with the fewest crossings, which takes too long.
+const MAX_SORTED_BOXES: usize = 150;
 
 const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bold}.problem{fill:#b42318}\
-    .heading{font:bold 15px sans-serif}.network{fill:#ddf4ff;stroke:#54aeff}.container{fill:#fff;stroke:#818b98}\
-    .broken{stroke:#b42318;stroke-width:2}";
+    .host{fill:#f6f8fa;stroke:#59636e}.network{fill:#ddf4ff;stroke:#54aeff}.container{fill:#fff;stroke:#818b98}\
+    path{fill:none;stroke:#818b98}.member{stroke:#0969da}.broken{stroke:#b42318;stroke-width:2}\
+    path.broken{stroke-dasharray:6 4}";
 
 /// A line of text, and its class in [`STYLE`].
 type Line = (&'static str, String);
 
-/// Draws each network as a box with the boxes of its containers.
-pub(crate) fn draw(networks: &[Network]) -> String {
-    let mut body = String::new();
-    let mut y = GAP;
+/// The picture before its layout.
+struct Picture {
+    graph: VisualGraph,
+    /// Each box with its class and its text.
+    boxes: Vec<(NodeHandle, &'static str, Vec<Line>)>,
+}
+
+/// Draws three columns: the hosts, their containers, and the networks.
+pub(crate) fn draw(hosts: &[Host], networks: &[Network]) -> String {
+    let mut picture = Picture { graph: VisualGraph::new(Orientation::LeftToRight), boxes: Vec::new() };
+    let mut nodes = BTreeMap::new();
     for network in networks {
-        y = draw_network(&mut body, network, y) + GAP;
+        nodes.insert(network.name.as_str(), picture.add_box("network", network_lines(network)));
     }
-    format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{y}\" viewBox=\"0 0 {WIDTH} {y}\">\n\
-         <title>Container networks</title>\n<style>{STYLE}</style>\n\
-         <rect width=\"{WIDTH}\" height=\"{y}\" fill=\"#ffffff\"/>\n{body}</svg>\n"
-    )
+    hosts.iter().for_each(|host| picture.add_host(host, &nodes));
+    picture.render()
 }
 
-/// Draws a network below `top`, and returns where it ends.
-fn draw_network(body: &mut String, network: &Network, top: usize) -> usize {
-    let details = std::iter::once(&network.driver).chain(&network.subnets).filter(|word| !word.is_empty());
-    let mut lines: Vec<Line> = vec![("heading", fit(&network.name, LINE_CHARACTERS / 2))];
-    lines.extend(wrap(details.map(String::as_str), "  ", LINE_CHARACTERS).into_iter().map(|line| ("", line)));
-    let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", LINE_CHARACTERS));
-    lines.extend(ports.map(|line| ("", line)));
-    lines.extend(problem_lines(&network.problems, LINE_CHARACTERS));
+impl Picture {
+    fn add_host(&mut self, host: &Host, networks: &BTreeMap<&str, NodeHandle>) {
+        let mut lines = lines_of(&host.name, &host.details, &host.problems);
+        lines.extend(problem_lines(host.broken_paths.iter().map(|path| &path.problem)));
+        let host_node = self.add_box("host", lines);
 
-    let mut content = String::new();
-    let mut y = draw_lines(&mut content, &lines, 2 * GAP, top + 4) + GAP;
-    for row in network.containers.chunks(COLUMNS) {
-        let boxes: Vec<Vec<Line>> = row.iter().map(container_lines).collect();
-        let height = boxes.iter().map(Vec::len).max().unwrap_or_default() * LINE_HEIGHT + 10;
-        for (column, (container, lines)) in row.iter().zip(&boxes).enumerate() {
-            let x = 2 * GAP + column * (BOX_WIDTH + GAP);
-            draw_box(&mut content, "container", &container.problems, [x, y, BOX_WIDTH, height]);
-            draw_lines(&mut content, lines, x + 8, y);
+        // A container has one box for all its networks.
+        let mut containers: BTreeMap<String, Vec<(&Network, &Container)>> = BTreeMap::new();
+        for network in &host.networks {
+            for container in &network.containers {
+                containers.entry(container.name.clone()).or_default().push((network, container));
+            }
         }
-        y += height + GAP;
-    }
-    if let Some(more) = network.more_text() {
-        y = draw_lines(&mut content, &[("", more)], 2 * GAP, y - GAP / 2) + GAP;
+        let is_cut_off = |network: &Network| host.broken_paths.iter().any(|path| path.network == network.name);
+        for (name, interfaces) in containers {
+            let mut lines = vec![("name", fit(&name, CHARACTERS))];
+            interfaces.iter().for_each(|(_, container)| lines.extend(interface_lines(container)));
+            let node = self.add_box("container", lines);
+            self.add_line("", host_node, node);
+            for (network, container) in interfaces {
+                let class = if is_cut_off(network) || !container.problems.is_empty() { "broken" } else { "member" };
+                networks.get(network.name.as_str()).into_iter().for_each(|to| self.add_line(class, node, *to));
+            }
+        }
+
+        for network in &host.networks {
+            let Some(&to) = networks.get(network.name.as_str()) else { continue };
+            let class = if is_cut_off(network) { "broken" } else { "member" };
+            if let Some(more) = network.more_text() {
+                let node = self.add_box("container", vec![("", more)]);
+                self.add_line("", host_node, node);
+                self.add_line(class, node, to);
+            } else if network.containers.is_empty() {
+                self.add_line(class, host_node, to);
+            }
+        }
     }
 
-    draw_box(body, "network", &network.problems, [GAP, top, WIDTH - 2 * GAP, y - top]);
-    body.push_str(&content);
-    y
+    fn add_box(&mut self, class: &'static str, lines: Vec<Line>) -> NodeHandle {
+        let characters = lines.iter().map(|(_, line)| line.chars().count()).max().unwrap_or_default();
+        let size =
+            Point::new(characters as f64 * CHARACTER_WIDTH + 2.0 * PADDING, lines.len() as f64 * LINE_HEIGHT + PADDING);
+        let mut element = Element::create(ShapeKind::new_box(""), StyleAttr::simple(), Orientation::LeftToRight, size);
+        element.pos = Position::new(Point::zero(), size, Point::zero(), Point::new(SPACE[0], SPACE[1]));
+
+        let node = self.graph.add_node(element);
+        self.boxes.push((node, class, lines));
+        node
+    }
+
+    fn add_line(&mut self, class: &str, from: NodeHandle, to: NodeHandle) {
+        self.graph.add_edge(Arrow::simple_with_properties("", class), from, to);
+    }
+
+    fn render(mut self) -> String {
+        let mut paths = Paths::default();
+        self.graph.do_it(false, self.boxes.len() > MAX_SORTED_BOXES, false, &mut paths);
+
+        let mut body = paths.0;
+        for (node, class, lines) in &self.boxes {
+            let (corner, size) = (self.graph.pos(*node).bbox(false).0, self.graph.pos(*node).size(false));
+            let broken = if lines.iter().any(|(class, _)| *class == "problem") { " broken" } else { "" };
+            body.push_str(&format!(
+                "<rect class=\"{class}{broken}\" x=\"{:.0}\" y=\"{:.0}\" width=\"{:.0}\" height=\"{:.0}\" rx=\"5\"/>\n",
+                corner.x, corner.y, size.x, size.y
+            ));
+            for ((class, line), number) in lines.iter().zip(1..) {
+                let (x, y) = (corner.x + PADDING, corner.y + f64::from(number) * LINE_HEIGHT);
+                let line = escape(line);
+                body.push_str(&format!(
+                    "<text class=\"{class}\" x=\"{x:.0}\" y=\"{y:.0}\" xml:space=\"preserve\">{line}</text>\n"
+                ));
+            }
+        }
+
+        let (mut start, mut end) = (Point::splat(f64::MAX), Point::splat(f64::MIN));
+        for (low, high) in self.graph.iter_nodes().map(|node| self.graph.pos(node).bbox(false)) {
+            start = Point::new(start.x.min(low.x - MARGIN), start.y.min(low.y - MARGIN));
+            end = Point::new(end.x.max(high.x + MARGIN), end.y.max(high.y + MARGIN));
+        }
+        let (Point { x, y }, Point { x: width, y: height }) = (start, end.sub(start));
+        let size = format!("width=\"{width:.0}\" height=\"{height:.0}\"");
+        format!(
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" {size} viewBox=\"{x:.0} {y:.0} {width:.0} {height:.0}\">\n\
+             <title>Container networks</title>\n<style>{STYLE}</style>\n\
+             <rect x=\"{x:.0}\" y=\"{y:.0}\" {size} fill=\"#ffffff\"/>\n{body}</svg>\n"
+        )
+    }
 }
 
-/// Draws a box with a red border if there are problems.
-fn draw_box(body: &mut String, class: &str, problems: &[String], [x, y, width, height]: [usize; 4]) {
-    let broken = if problems.is_empty() { "" } else { " broken" };
-    body.push_str(&format!(
-        "<rect class=\"{class}{broken}\" x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\" rx=\"5\"/>\n"
-    ));
+/// Collects the lines that the library has routed. Its boxes have no classes, and it writes only one kind of text.
+#[derive(Default)]
+struct Paths(String);
+
+impl RenderBackend for Paths {
+    /// The first pair is the start with its control point. Each further one is a control point with its point.
+    fn draw_arrow(
+        &mut self,
+        path: &[(Point, Point)],
+        _: bool,
+        _: (bool, bool),
+        _: &StyleAttr,
+        class: Option<String>,
+        _: &str,
+    ) {
+        let point = |point: &Point| format!("{:.0},{:.0}", point.x, point.y);
+        let mut steps = String::new();
+        for (index, (first, second)) in path.iter().enumerate() {
+            let [first, second] = [first, second].map(point);
+            steps.push_str(&match index {
+                0 => format!("M{first} C{second}"),
+                1 => format!(" {first} {second}"),
+                _ => format!(" S{first} {second}"),
+            });
+        }
+        self.0.push_str(&format!("<path class=\"{}\" d=\"{steps}\"/>\n", class.unwrap_or_default()));
+    }
+
+    fn draw_rect(&mut self, _: Point, _: Point, _: &StyleAttr, _: Option<String>, _: Option<ClipHandle>) {}
+
+    fn draw_line(&mut self, _: Point, _: Point, _: &StyleAttr, _: Option<String>) {}
+
+    fn draw_circle(&mut self, _: Point, _: Point, _: &StyleAttr, _: Option<String>) {}
+
+    fn draw_text(&mut self, _: Point, _: &str, _: &StyleAttr) {}
+
+    fn create_clip(&mut self, _: Point, _: Point, _: usize) -> ClipHandle {
+        0
+    }
 }
 
-fn container_lines(container: &Container) -> Vec<Line> {
-    let mut lines = vec![("name", fit(&container.name, BOX_CHARACTERS))];
-    let details = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
-    lines.extend(wrap(details.map(String::as_str), "  ", BOX_CHARACTERS).into_iter().map(|line| ("", line)));
-    lines.extend(problem_lines(&container.problems, BOX_CHARACTERS));
+fn network_lines(network: &Network) -> Vec<Line> {
+    let mut lines = lines_of(&network.name, std::iter::once(&network.driver).chain(&network.subnets), &[]);
+    let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", CHARACTERS));
+    lines.extend(ports.map(|line| ("", line)));
+    lines.extend(problem_lines(&network.problems));
     lines
 }
 
-fn problem_lines(problems: &[String], width: usize) -> impl Iterator<Item = Line> {
-    problems.iter().flat_map(move |problem| wrap(problem.split_whitespace(), " ", width)).map(|line| ("problem", line))
+fn interface_lines(container: &Container) -> impl Iterator<Item = Line> {
+    let details = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
+    lines_of("", details, &container.problems).into_iter().skip(1)
 }
 
-/// Draws lines of text below `y`, and returns where they end.
-fn draw_lines(body: &mut String, lines: &[Line], x: usize, mut y: usize) -> usize {
-    for (class, line) in lines {
-        y += LINE_HEIGHT;
-        let class = if class.is_empty() { String::new() } else { format!(" class=\"{class}\"") };
-        let line = escape(line);
-        body.push_str(&format!("<text{class} x=\"{x}\" y=\"{y}\" xml:space=\"preserve\">{line}</text>\n"));
-    }
-    y
+fn lines_of<'a>(name: &str, details: impl IntoIterator<Item = &'a String>, problems: &[String]) -> Vec<Line> {
+    let details = details.into_iter().map(String::as_str).filter(|word| !word.is_empty());
+    let mut lines = vec![("name", fit(name, CHARACTERS))];
+    lines.extend(wrap(details, "  ", CHARACTERS).into_iter().map(|line| ("", line)));
+    lines.extend(problem_lines(problems));
+    lines
+}
+
+fn problem_lines<'a>(problems: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = Line> {
+    let lines = problems.into_iter().flat_map(|problem| wrap(problem.split_whitespace(), " ", CHARACTERS));
+    lines.map(|line| ("problem", line))
 }
 
 /// Replaces the characters that have a meaning in XML.

@@ -3,7 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Container, Network, svg, text};
+use agent_protocol::status::Status;
+use serde_json::json;
+
+use super::{Container, Network, cluster, svg, text};
 use crate::output::Style;
 
 fn texts(list: &[&str]) -> Vec<String> {
@@ -89,7 +92,50 @@ fn the_text_fits_into_80_columns() {
 
 #[test]
 fn the_image_has_no_unescaped_names() {
-    let image = svg::draw(&networks());
+    let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), true), &networks());
     assert_golden("graph.svg", &image);
     assert!(!image.contains("<b>") && !image.contains('\u{1b}'));
+}
+
+/// The picture in the README.
+#[test]
+fn the_image_has_all_hosts_and_a_broken_path() {
+    let endpoint = |host: &str, name: &str, address: &str, ports: &[u16]| {
+        let ports: Vec<_> =
+            ports.iter().map(|port| json!({"protocol": 6, "port": port, "target": format!("{address}:80")})).collect();
+        json!({"host": host, "mac": "", "addresses": [address], "names": ["id", name], "ports": ports})
+    };
+    let host = |number: u8| {
+        json!({"name": format!("host{number}"), "address": format!("192.0.2.{number}:4794"), "alive": true,
+            "silenceSeconds": 0, "roundTripSeconds": 0.0004, "tunnelAddresses": {"94": format!("192.0.2.{number}")}})
+    };
+    let endpoints = [
+        endpoint("host2", "web2", "10.94.2.2", &[8080]),
+        endpoint("host2", "db", "10.94.2.3", &[]),
+        endpoint("host3", "worker", "10.94.3.2", &[]),
+    ];
+    let status = json!({
+        "name": "host1", "address": "192.0.2.1:4794", "hosts": [host(2), host(3)],
+        "networks": [{"name": "shop", "vni": 94, "port": 4789, "mtu": 1450, "subnets": [], "endpoints": endpoints}],
+        "problems": [{"vni": 94, "host": "host3", "details": "",
+            "msg": "network shop (VNI 94): VXLAN packets do not pass between this host and host3 (192.0.2.3)"}],
+    });
+    let network = |name: &str, driver: &str, subnet: &str, containers| Network {
+        name: name.into(),
+        driver: driver.into(),
+        subnets: texts(&[subnet]),
+        containers,
+        ..Network::default()
+    };
+    let second = Container { ifname: "eth1".into(), ..container("web1", &["10.80.0.3"], &[], &[]) };
+    let mut networks = [
+        network("shop", "overlay", "10.94.0.0/16", vec![container("web1", &["10.94.1.2"], &["8080→80/tcp"], &[])]),
+        network("cache", "bridge", "10.80.0.0/24", vec![container("redis", &["10.80.0.2"], &[], &[]), second]),
+    ];
+    networks[0].ports = texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]);
+
+    let image = svg::draw(&cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), true), &networks);
+    assert_golden("../../../../docs/cluster.svg", &image);
+    assert_eq!(image.matches("<path class=\"broken\"").count(), 1);
+    assert_eq!(image.matches("<rect class=\"container").count(), 5);
 }

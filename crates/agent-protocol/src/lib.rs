@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod status;
+pub mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -15,6 +16,13 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::status::Status;
+
+/// The agent's configuration, unless `--config` names another file.
+pub const CONFIG_FILE: &str = "/etc/overlay-agent.toml";
+/// The default UDP port of the agents. 7946 is that of Docker's control plane.
+pub const AGENT_PORT: u16 = 4794;
+/// The UDP port that IANA has assigned to VXLAN.
+pub const VXLAN_PORT: u16 = 4789;
 
 /// VXLAN network identifier.
 pub type Vni = u32;
@@ -104,6 +112,22 @@ pub enum Request {
     Define(SharedNetwork),
     /// Everything that `cnm overlay` shows.
     Status {},
+    /// Like [`Request::Status`], after a test of the VXLAN ports of all other hosts. It takes up to four seconds.
+    Examine {},
+    /// The networks of the other hosts.
+    Networks {},
+    /// The tunnel address for a network whose configuration names none. ADD asks before it creates the VXLAN device.
+    Tunnel {
+        /// VXLAN network identifier.
+        vni: Vni,
+    },
+    /// Makes all hosts forget one whose agent does not run. Its host subnets are free then.
+    Remove {
+        /// Its name or address.
+        host: String,
+    },
+    /// Makes all hosts forget this one. The agent must be ended afterwards.
+    Leave {},
 }
 
 /// A network, as `cnm network create` can create it on each host.
@@ -129,6 +153,37 @@ pub struct SharedNetwork {
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
+    /// How it was created. `None`: from a file, with flags for one host, or by version 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<Creator>,
+}
+
+/// The program that has created a network.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Creator {
+    /// `cnm network create`, with these flags beside the subnets.
+    Cnm(CreateFlags),
+    /// `podman network create`.
+    Podman,
+    /// `docker network create`.
+    Docker,
+}
+
+/// The flags of `cnm network create` that are the same on all hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CreateFlags {
+    /// `--internal`.
+    pub internal: bool,
+    /// `--disable-dns`.
+    pub disable_dns: bool,
+    /// `--dns`.
+    pub dns: Vec<IpAddr>,
+    /// `--opt`.
+    pub options: BTreeMap<String, String>,
+    /// `--label`.
+    pub labels: BTreeMap<String, String>,
 }
 
 impl SharedNetwork {
@@ -136,7 +191,8 @@ impl SharedNetwork {
     #[must_use]
     pub fn new(vni: Vni, definition: &Definition) -> Self {
         let Definition { name, port, subnets, encrypted, .. } = definition.clone();
-        Self { name, vni, port, mtu: None, subnets, host_prefixes: BTreeMap::new(), encrypted, ingress: false }
+        let host_prefixes = BTreeMap::new();
+        Self { name, vni, port, mtu: None, subnets, host_prefixes, encrypted, ingress: false, creator: None }
     }
 }
 
@@ -151,6 +207,9 @@ pub struct Check {
     pub definition: Definition,
     /// Tunnel address of this host.
     pub local: IpAddr,
+    /// What selects `local`. Version 0.1.0 does not send it.
+    #[serde(default)]
+    pub local_source: Option<LocalSource>,
     /// The subnets from which this host assigns addresses. Those in `host_prefixes` are only a wish.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
@@ -167,6 +226,18 @@ pub struct Check {
     /// Whether ports of containers are published on every host.
     #[serde(default)]
     pub ingress: bool,
+}
+
+/// What selects the tunnel address of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LocalSource {
+    /// Nothing in the configuration: the address of the agent, or that of the default route.
+    Default,
+    /// The interface to which the VXLAN device is bound.
+    Interface,
+    /// The configuration. No other address may replace it.
+    Fixed,
 }
 
 impl Check {
@@ -218,6 +289,23 @@ pub enum Response {
         /// The network. `None` if no host has it.
         network: Option<SharedNetwork>,
     },
-    /// The response to [`Request::Status`].
+    /// The response to [`Request::Networks`].
+    Networks {
+        /// One definition for each name.
+        networks: Vec<SharedNetwork>,
+    },
+    /// The response to [`Request::Tunnel`].
+    Tunnel {
+        /// `None`: that of the default route, because other hosts use theirs.
+        address: Option<IpAddr>,
+    },
+    /// The response to [`Request::Remove`] and [`Request::Leave`].
+    Removed {
+        /// The name of the host.
+        host: String,
+        /// The host subnets that it had.
+        subnets: BTreeSet<IpNet>,
+    },
+    /// The response to [`Request::Status`] and [`Request::Examine`].
     Status(Status),
 }

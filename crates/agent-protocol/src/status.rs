@@ -1,8 +1,9 @@
 //! The state of the cluster, as `cnm overlay` and the metrics show it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Problem, Vni};
@@ -13,6 +14,12 @@ use crate::{Definition, Problem, Vni};
 pub struct Status {
     /// The version of the agent on this host. 1d1cf5d and 22bfaad do not report it.
     pub version: Option<String>,
+    /// The name of this host. Version 0.1.0 does not report it, nor the address and the host subnets.
+    pub name: Option<String>,
+    /// Where the agent on this host receives datagrams.
+    pub address: Option<SocketAddr>,
+    /// The host subnets of this host.
+    pub subnets: BTreeSet<IpNet>,
     /// The layout of the firewall tables to which the agent writes the hosts. 1d1cf5d does not report it.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -39,7 +46,8 @@ pub struct Host {
     pub address: SocketAddr,
     /// Whether a heartbeat of its agent has arrived lately.
     pub alive: bool,
-    /// Whether the host does not answer at all. Its containers are removed, and it stays listed for a day.
+    /// Whether the host does not answer at all. Its containers are removed, and it stays listed for a day, or
+    /// as long as it has host subnets.
     #[serde(default)]
     pub down: bool,
     /// The version of its agent. `None` if the agent on this host is 1d1cf5d, or if it is 22bfaad and that one is
@@ -57,6 +65,26 @@ pub struct Host {
     /// Its tunnel address in each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
+    /// Its host subnets.
+    #[serde(default)]
+    pub subnets: BTreeSet<IpNet>,
+    /// The results of [`Request::Examine`](crate::Request::Examine). Empty if its agent cannot take part in the test.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<TestedPort>,
+}
+
+/// The result of sending UDP packets to a VXLAN port of another host, and back to the same port of this one.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TestedPort {
+    /// The tunnel address of the other host, and the port.
+    pub address: SocketAddr,
+    /// Whether packets arrive in both directions.
+    pub open: bool,
+    /// The size of the largest packets that arrive there, with the IP header.
+    pub path_mtu: Option<u32>,
+    /// The time until the response.
+    pub round_trip_seconds: Option<f64>,
 }
 
 /// Which packets of containers to another host are encrypted.

@@ -243,12 +243,18 @@ impl Directory {
 /// Creates or replaces a file atomically.
 fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
     file::replace(path, temporary, text.as_bytes(), Access::Private, Durability::Volatile)
+        .or_else(|error| match error.kind() {
+            // DEL must succeed on a full file system: it is what frees space.
+            io::ErrorKind::StorageFull => file::shrink(path, text.as_bytes()).map_err(|_| error),
+            _ => Err(error),
+        })
         .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
 pub(crate) fn read(path: &Path) -> Result<Option<String>, KernelError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match fs::read(path) {
+        // The parsers ignore damaged lines.
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(KernelError::io(format!("read {}", path.display()), &error)),
     }

@@ -119,6 +119,7 @@ impl FakeKernel {
             alias: device.alias.clone(),
             port: device.port.as_ref().map(|port| port.flags),
             ipv6_off: namespace.is_some_and(|namespace| namespace.ipv6_is_off(device)),
+            has_exclusive_port: false,
         }
     }
 }

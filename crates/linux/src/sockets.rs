@@ -9,6 +9,9 @@ use nix::errno::Errno;
 
 use crate::netns::{self, Sandbox, SandboxNetns};
 
+/// How many links [`Sockets::remember_link`] keeps. One ADD needs fewer.
+const MAX_HOST_LINKS: usize = 16;
+
 /// The rtnetlink sockets of the host's network namespace and of the sandbox's.
 #[derive(Debug)]
 pub(crate) struct Sockets {
@@ -29,6 +32,15 @@ impl Sockets {
             None => (None, open_rtnetlink()?),
         };
         Ok(Self { host, sandbox: None, sandbox_netns, host_links: Vec::new() })
+    }
+
+    /// Remembers the index of a host link. Only the latest are kept, because daemons look up links for months.
+    pub(crate) fn remember_link(&mut self, name: &str, index: u32) {
+        self.host_links.retain(|(cached, _)| cached != name);
+        if self.host_links.len() == MAX_HOST_LINKS {
+            self.host_links.remove(0);
+        }
+        self.host_links.push((name.to_owned(), index));
     }
 
     /// Whether this call has a sandbox.

@@ -86,6 +86,22 @@ pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Erro
     Ok(Some(name))
 }
 
+/// The length limit of a link's alternative names (`ALTIFNAMSIZ`), in bytes.
+pub const MAX_ALTERNATIVE_NAME: usize = 127;
+
+/// Like [`link_name`], for a link that is only looked up. That also works by a long alternative name.
+///
+/// # Errors
+/// Those of [`link_name`].
+pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
+    match conf.text(key)? {
+        Some(name) if (16..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) => {
+            Ok(Some(name))
+        }
+        _ => link_name(conf, key),
+    }
+}
+
 /// The container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the host name.
 ///
 /// # Errors

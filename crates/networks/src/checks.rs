@@ -6,6 +6,7 @@ use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
+use libcni::metadata::Origin;
 use libcni::runtime::{ContainerVariables, Runtime};
 use model::Family;
 use serde_json::{Value, json};
@@ -24,6 +25,8 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
     let NetworkConfig { name, file, .. } = network;
     let details = if network.is_built_in() {
         "it exists on every host; choose another name".to_owned()
+    } else if network.metadata.origin == Origin::Docker {
+        format!("it belongs to Docker: use it as it is, or remove it with `docker network rm {name}`")
     } else {
         format!("choose another name, or remove it with `cnm network rm {name}`; its file is {}", file.display())
     };

@@ -2,18 +2,20 @@
 //! each host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
-use agent_protocol::{Request, SharedNetwork};
+use agent_protocol::{CreateFlags, Creator, Request, SharedNetwork, VXLAN_PORT};
 use cni::json::Node;
 use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
+use libcni::metadata::Origin;
 use model::default_host_prefix;
 use serde::Deserialize;
+use serde_json::Value;
 
+use crate::agent;
 use crate::new_network::{Driver, NewNetwork, NewSubnet, derived_vni};
-use libcni::configuration::NetworkConfig;
-
-/// The UDP port that IANA has assigned to VXLAN.
-const DEFAULT_PORT: u16 = 4789;
+use crate::properties::is_internal;
 
 /// The options that [`take_over`] may add.
 pub const OPTIONS: [&str; 6] = ["vni", "port", "mtu", "hostPrefix", "encrypted", "ingress"];
@@ -34,8 +36,36 @@ pub fn take_over(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
     }
-    let Some(network) = ask(&Request::Find { name: new.name.clone() }) else { return };
+    if let Some(network) = find(&new.name) {
+        complete(new, network);
+    }
+}
 
+/// How the other hosts define a network. `None` if none has it, or the agent does not run.
+pub(crate) fn find(name: &str) -> Option<SharedNetwork> {
+    agent::ask::<Answer>(&Request::Find { name: name.to_owned() }).ok()?.network
+}
+
+/// The description of a network that another host has.
+pub(crate) fn to_new_network(network: &SharedNetwork) -> NewNetwork {
+    let flags = if let Some(Creator::Cnm(flags)) = &network.creator { flags.clone() } else { CreateFlags::default() };
+    let mut new = NewNetwork {
+        name: network.name.clone(),
+        driver: Driver::Overlay,
+        subnets: Vec::new(),
+        dhcp: false,
+        internal: flags.internal,
+        dns: !flags.disable_dns,
+        dns_servers: flags.dns,
+        options: flags.options,
+        labels: flags.labels,
+    };
+    complete(&mut new, network.clone());
+    new
+}
+
+/// Adds what a description lacks of a definition.
+fn complete(new: &mut NewNetwork, network: SharedNetwork) {
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut set = |names: &[&str], value: Option<String>| {
         if let Some(value) = value.filter(|_| !names.iter().any(|name| new.options.contains_key(*name))) {
@@ -43,7 +73,7 @@ pub fn take_over(new: &mut NewNetwork) {
         }
     };
     set(&VNI, Some(network.vni).filter(|vni| *vni != derived_vni(&network.name)).map(|vni| vni.to_string()));
-    set(&["port"], Some(network.port).filter(|port| *port != DEFAULT_PORT).map(|port| port.to_string()));
+    set(&["port"], Some(network.port).filter(|port| *port != VXLAN_PORT).map(|port| port.to_string()));
     set(&MTU, network.mtu.map(|mtu| mtu.to_string()));
     set(&["encrypted"], network.encrypted.then(|| true.to_string()));
     set(&["ingress"], network.ingress.then(|| "true".to_owned()));
@@ -55,10 +85,32 @@ pub fn take_over(new: &mut NewNetwork) {
 
 /// Advertises to the other hosts how this one defines a network.
 pub fn define(network: &NetworkConfig) {
-    if let Some(network) = definition(network) {
+    if let Some(shared) = definition(network) {
         // Without the agent, they learn it with the first container.
-        let _ = ask(&Request::Define(network));
+        let _ = agent::ask::<Answer>(&Request::Define(SharedNetwork { creator: creator(network, &shared), ..shared }));
     }
+}
+
+/// How a network was created. `None` if another host would not get the same plugins from the flags that are shared.
+fn creator(network: &NetworkConfig, shared: &SharedNetwork) -> Option<Creator> {
+    match network.metadata.origin {
+        Origin::Podman => return Some(Creator::Podman),
+        Origin::Docker => return Some(Creator::Docker),
+        Origin::Other => return None,
+        Origin::Cnm => {}
+    }
+
+    let conflist: Value = serde_json::from_slice(&network.bytes).ok()?;
+    let creator = Creator::Cnm(CreateFlags {
+        internal: is_internal(network),
+        disable_dns: network.plugins.iter().all(|plugin| plugin.kind != "dnsname"),
+        dns: serde_json::from_value(conflist["plugins"][0]["dns"]["nameservers"].clone()).unwrap_or_default(),
+        options: network.metadata.options.clone(),
+        labels: network.metadata.labels.clone(),
+    });
+    let copy = to_new_network(&SharedNetwork { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
+    let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
+    (copy["plugins"] == conflist["plugins"] && !has_own_address).then_some(creator)
 }
 
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
@@ -84,17 +136,12 @@ pub fn definition(network: &NetworkConfig) -> Option<SharedNetwork> {
     Some(SharedNetwork {
         name: network.name.clone(),
         vni: conf.number("vni", 1..=0x00ff_ffff).ok()??,
-        port: conf.number("port", 1..=u16::MAX).ok()?.unwrap_or(DEFAULT_PORT),
+        port: conf.number("port", 1..=u16::MAX).ok()?.unwrap_or(VXLAN_PORT),
         mtu: conf.number("mtu", 1..=u32::MAX).ok()?,
         subnets,
         host_prefixes,
         encrypted: conf.flag("encrypted").ok()?,
         ingress: conf.flag("ingress").ok()?,
+        creator: None,
     })
-}
-
-/// Sends a request to the agent. `None` if it does not run, is that of 1d1cf5d, or knows no such network.
-fn ask(request: &Request) -> Option<SharedNetwork> {
-    let answer = plugin::ask_overlay_agent(&serde_json::to_string(request).ok()?).ok()?;
-    serde_json::from_str::<Answer>(&answer).ok()?.network
 }

@@ -23,7 +23,7 @@ use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::driver;
 use crate::refused_packets::check_forwarding;
 use crate::target::{DEFAULT_IFNAME, Selector, Target};
-use crate::{store, unknown_keys};
+use crate::{default_bridge, shared, store, unknown_keys};
 
 /// The options of `docker network connect`.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +52,7 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
+    shared::adopt(runtime, &selector.network)?;
     let target = Target::new(runtime, &selector)?;
 
     // Read the network under its lock: another command may be removing it.
@@ -78,7 +79,8 @@ pub fn connect(
         check_host_ports(mappings, default_host_ip(&network))?;
     }
 
-    attachment.result = Some(connector.connect(&network, &attachment, Ok)?);
+    let connected = connector.connect(&network, &attachment, Ok);
+    attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
     Ok((network, attachment))
 }
 

@@ -18,7 +18,7 @@ use crate::new_network::options::{families, json_or_text, name_option};
 use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
 use crate::settings::Settings;
 use crate::status::{check_plugins, is_invalid_configuration};
-use crate::{cluster, ingress, mtu, store};
+use crate::{cluster, default_bridge, ingress, mtu, store};
 
 /// The options of `docker network create` and `podman network create`.
 #[derive(Debug, Clone)]
@@ -75,7 +75,10 @@ fn create_with_options(
 
     // Another `create` must not choose the same name or subnet.
     let _lock = runtime.lock_configurations()?;
-    let networks = store::networks(runtime)?;
+    let mut networks = store::networks(runtime)?;
+    if name == default_bridge::NAME && !flags.subnet.is_empty() && !flags.ignore && driver == Driver::Bridge {
+        networks.retain(|network| !default_bridge::is_replaceable(network));
+    }
     match find_exact_network(&networks, name) {
         Some(network) if flags.ignore => return Ok(network.clone()),
         Some(network) if network.name == *name => return Err(name_in_use(network).into()),

@@ -1,12 +1,12 @@
 //! The settings for new networks, in `/etc/cni/cnm.toml`.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 
 use cni::{Code, Error};
 use serde::Deserialize;
 use serde_json::Value;
+use system::text;
 
 use crate::misspelling::most_similar;
 use crate::new_network::{Driver, parse_driver};
@@ -35,7 +35,7 @@ impl Settings {
     /// # Errors
     /// If the file cannot be read or is invalid.
     pub fn read() -> Result<Self, Error> {
-        match fs::read_to_string(FILE) {
+        match text::read(FILE) {
             Ok(text) => Self::parse(&text).map_err(|error| error.context(FILE)),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
                 Ok(Self::default())
@@ -45,8 +45,8 @@ impl Settings {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        let settings: Self =
-            toml::from_str(text).map_err(|error| Error::config(error.to_string()).with_details(EXAMPLE))?;
+        let settings: Self = text::parse_typed(text, |text| toml::from_str(text))
+            .map_err(|error| Error::config(error.to_string()).with_details(EXAMPLE))?;
         for pool in settings.default_address_pools.iter().flatten() {
             pool.check().map_err(|error| error.with_details(EXAMPLE))?;
         }

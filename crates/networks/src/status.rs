@@ -10,7 +10,7 @@ use crate::host_addresses::check_host_addresses;
 use crate::new_network::options::name_option;
 use crate::privileges::require_root;
 use crate::refused_packets::check_forwarding;
-use crate::unknown_keys;
+use crate::{default_bridge, unknown_keys};
 
 /// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
 /// plugin exists and supports the network's version.
@@ -18,8 +18,8 @@ use crate::unknown_keys;
 /// # Errors
 /// The first problem.
 pub fn status(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
-    let has_status =
-        check_plugins(runtime, network).map_err(|error| name_option(error, &network.metadata.options, None))?;
+    let has_status = check_plugins(runtime, network)
+        .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
     check_forwarding(network)?;
     check_host_addresses(network)?;
     Ok(has_status)

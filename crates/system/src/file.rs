@@ -50,6 +50,25 @@ pub fn replace(
     written
 }
 
+/// Overwrites a file with fewer lines, without allocating space. A reader may see a mixture of old and new lines, so
+/// use it only if [`replace`] finds the disk full.
+///
+/// # Errors
+/// If the file does not exist, or is shorter than the content.
+pub fn shrink(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    let length = usize::try_from(file.metadata()?.len()).unwrap_or_default();
+    if length < content.len() {
+        return Err(ErrorKind::StorageFull.into());
+    }
+
+    // If this process is killed before the truncation, no part of an old line stays.
+    let mut padded = content.to_vec();
+    padded.resize(length, b'\n');
+    file.write_all(&padded)?;
+    file.set_len(content.len() as u64)
+}
+
 fn write_then_rename(
     path: &Path,
     temporary: &Path,

@@ -10,6 +10,7 @@
 //! | [`running`] | finds and signals processes that this one has not started |
 //! | [`upgrade`] | starts a daemon of an earlier release again |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
+//! | [`text`] | reads files of settings as people save them |
 //! | [`lock`] | file locks with a timeout |
 //! | [`progress`] | shows on a terminal how far a long command is |
 //! | [`trace`] | `CNM_TRACE=1` prints each change and its duration |
@@ -23,5 +24,6 @@ pub mod process;
 pub mod programs;
 pub mod progress;
 pub mod running;
+pub mod text;
 pub mod trace;
 pub mod upgrade;

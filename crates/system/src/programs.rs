@@ -46,6 +46,14 @@ pub fn run(program: &Path, arguments: &[&str], stdin: &str) -> Result<String, Ke
     run_call(&Call { arguments, stdin: stdin.as_bytes(), limits: LIMITS, ..Call::new(program) })
 }
 
+/// Runs `systemctl`.
+///
+/// # Errors
+/// Those of [`find`] and [`run`].
+pub fn systemctl(arguments: &[&str]) -> Result<String, KernelError> {
+    run(&find("systemctl", "systemd")?, arguments, "")
+}
+
 /// Like [`run`], with all options.
 ///
 /// # Errors

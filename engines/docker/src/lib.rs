@@ -33,7 +33,7 @@ use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 pub use messages::DRIVER;
 use messages::parse;
-pub use network::remove_forgotten;
+pub use network::{learn_name, remove_forgotten};
 use networks::ingress;
 use serde_json::{Value, json};
 

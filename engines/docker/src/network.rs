@@ -268,6 +268,18 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     Ok(cni)
 }
 
+/// Completes the network that has this name in Docker, if it has had no container yet. Otherwise `cnm` would not find
+/// it, and let the user create a second one. Errors are ignored: Docker may be stopped.
+pub fn learn_name(runtime: &Runtime, name: &str) {
+    let unnamed =
+        saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());
+    for network in unnamed {
+        if api::network(&network.id, api::TIMEOUT).is_ok_and(|info| info.is_some_and(|info| info.name == name)) {
+            let _ = complete(runtime, network);
+        }
+    }
+}
+
 /// Whether Docker's own IPAM driver has chosen a subnet.
 fn is_of_docker(subnet: &IpNet) -> bool {
     DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))

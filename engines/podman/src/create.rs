@@ -2,6 +2,7 @@
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;
+use libcni::metadata::{Metadata, Origin};
 use libcni::runtime::Runtime;
 use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
 use networks::defaults::{Choices, Defaults};
@@ -109,7 +110,10 @@ fn complete(
     let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
     check_bridge(&network, &networks)?;
     check_configuration(runtime, &network)?;
-    cluster::define(&network);
+    cluster::define(&NetworkConfig {
+        metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() },
+        ..network
+    });
     Ok(document)
 }
 

@@ -1,12 +1,13 @@
 //! The main loop: waits for an event, and does the work that it needs.
 
+mod requests;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::{Check, Request, Response};
+use agent_protocol::LocalSource;
 use anyhow::Context;
-use model::FIREWALL_LAYOUT;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -14,17 +15,17 @@ use super::dataplane::Dataplane;
 use super::liveness::{Liveness, Probe};
 use super::process::Process;
 use crate::clock::ticks;
-use crate::cluster::{Admission, Changes, Cluster};
+use crate::cluster::{Changes, Cluster};
 use crate::encryption::Encryption;
 use crate::kernel::watch_overlays;
 use crate::networks::EndpointChanges;
 use crate::notifications::{Notifications, Received};
 use crate::paths::Paths;
-use crate::problem::{Problem, local_problem};
+use crate::problem::{Problem, local_problem, network_problem};
 use crate::signals::Signal;
 use crate::socket::PendingRequest;
 use crate::state::StateDirectory;
-use crate::{own_address, status};
+use crate::{own_address, port_test};
 
 /// How often everything is compared without a notification of a change.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
@@ -82,8 +83,10 @@ impl<'a> Agent<'a> {
     ) -> anyhow::Result<Self> {
         let saved = state.persistent_state();
         let encryption = Encryption::open(&process.config, saved.id, address, is_behind_nat);
+        let cluster = Cluster::start(&process.config, encryption.addresses, saved).await?;
+        tokio::spawn(port_test::serve(cluster.members().port().port_tests()));
         Ok(Self {
-            cluster: Cluster::start(&process.config, encryption.addresses, saved).await?,
+            cluster,
             dataplane: Dataplane::open()?,
             notifications: watch_overlays().context("receive notifications of the kernel")?,
             process,
@@ -131,7 +134,10 @@ impl<'a> Agent<'a> {
 
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
-        self.dataplane.kernel.replace_lost_tunnel_addresses(self.encryption.addresses.outside.ip())?;
+        let address = self.encryption.addresses.outside.ip();
+        self.process
+            .tunnel_addresses
+            .update(&mut self.dataplane.kernel, address, |vni| self.state.local_source(vni))?;
         Ok(Work::Everything)
     }
 
@@ -227,70 +233,13 @@ impl<'a> Agent<'a> {
         Ok(None)
     }
 
-    /// Tries again to answer the requests that wait for other hosts.
-    async fn respond_to_waiting(&mut self) {
-        for (request, since) in std::mem::take(&mut self.process.waiting) {
-            self.respond(request, since).await;
-        }
-    }
-
-    /// Answers a request that has arrived at a time, or keeps it until other hosts have answered.
-    async fn respond(&mut self, pending: PendingRequest, since: Instant) {
-        let response = match &pending.request {
-            Request::Check(check) => match self.admit(check, since).await {
-                Admission::Pending => return self.process.waiting.push((pending, since)),
-                Admission::Refused(error) => Response::Refused { error },
-                Admission::Accepted(host_subnets) => {
-                    Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets }
-                }
-            },
-            Request::Find { name } => Response::Network { network: self.cluster.members().find_network(name) },
-            Request::Define(network) => {
-                self.cluster.define_network(network.clone());
-                Response::Network { network: Some(network.clone()) }
-            }
-            Request::Status {} => {
-                let (name, local) = (&self.process.config.name, &self.dataplane.local);
-                let mut status = status::collect(self.cluster.members(), name, local, self.problems());
-                // Waiting for the pings here would stop the agent's other work.
-                tokio::spawn(async move {
-                    status::measure_round_trips(&mut status.hosts).await;
-                    pending.respond(Response::Status(status));
-                });
-                return;
-            }
-        };
-        pending.respond(response);
-    }
-
-    /// Decides whether a container may be connected, and prepares this host for it.
-    async fn admit(&mut self, check: &Check, since: Instant) -> Admission {
-        if let Some(problem) = self.encryption.refuse(check, &self.process.config.name) {
-            return Admission::Refused(problem);
-        }
-
-        let admission = self.cluster.admit(check, since.elapsed()).await;
-        if let Admission::Accepted(host_subnets) = &admission {
-            // The next ADD may come when the agent does not run.
-            self.state.save_claims(&self.cluster);
-            self.state.save_host_subnets(check.vni, host_subnets.as_ref());
-
-            // The container's ports are published next.
-            if check.ingress
-                && let Err(error) = self.dataplane.ingress.watch()
-            {
-                warn!("{error}");
-            }
-        }
-        admission
-    }
-
     /// What an administrator should correct.
     fn problems(&self) -> Vec<Problem> {
         let mut problems = self.cluster.problems();
         problems.extend(self.paths.problems(&self.dataplane.local));
         problems.extend_from_slice(self.dataplane.ingress.problems());
         problems.extend(self.state.problem());
+        problems.extend(self.tunnel_address_problems());
 
         for failure in self.dataplane.failures.iter().chain(&self.encryption.error) {
             problems.push(local_problem(failure, "the agent tries it again every ten seconds"));
@@ -303,6 +252,21 @@ impl<'a> Agent<'a> {
                 format!("the address of this host has changed from {previous} to {address}"),
                 advice,
             ));
+        }
+        problems
+    }
+
+    /// The networks whose packets take another way than those of the agent, although nothing configures that.
+    fn tunnel_address_problems(&self) -> Vec<Problem> {
+        let own = self.encryption.addresses.outside.ip();
+        let mut problems = Vec::new();
+        for (&vni, network) in &self.dataplane.local {
+            if network.vtep != own && self.state.local_source(vni) == Some(LocalSource::Default) {
+                let what = format!("its tunnels use {}, but the agent uses {own}", network.vtep);
+                let advice = "a network keeps its address while any host has containers in it, or runs version 0.1.0. To \
+                              change it, remove the network on all hosts and create it again. To keep it, set `local`";
+                problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
+            }
         }
         problems
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::config::Config;
+use crate::kernel::TunnelAddresses;
 use crate::signals::Signals;
 use crate::socket::{PendingRequest, Server};
 use crate::{metrics, names};
@@ -25,6 +26,7 @@ pub(super) struct Process {
     pub(super) names_changed: Arc<Notify>,
     /// The address that this host had before, and when it changed.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
+    pub(super) tunnel_addresses: TunnelAddresses,
 }
 
 impl Process {
@@ -37,7 +39,16 @@ impl Process {
         }
 
         let (config_path, names_changed) = (config_path.to_owned(), names::watch_files());
-        Ok(Self { config_path, config, signals, server, waiting: Vec::new(), names_changed, previous_address: None })
+        Ok(Self {
+            config_path,
+            config,
+            signals,
+            server,
+            waiting: Vec::new(),
+            names_changed,
+            previous_address: None,
+            tunnel_addresses: TunnelAddresses::default(),
+        })
     }
 
     /// Reads the configuration file again, and returns whether it is valid. If not, the old configuration stays.

@@ -7,7 +7,8 @@ use agent_protocol::{Check, HostSubnets};
 use super::claims::{Claims, Exhausted};
 use super::definition;
 use super::members::Members;
-use super::records::Member;
+use super::problems::find_covered_host;
+use super::records::{KnownHost, Member};
 use super::usage::Usage;
 use crate::problem::{Problem, network_problem};
 
@@ -16,6 +17,9 @@ pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// How much later than a request a heartbeat must arrive, so that its host certainly was alive at the time of the
 /// request. Other hosts relay a heartbeat for this time.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
+
+/// How many hosts an error names.
+const MAX_NAMES: usize = 8;
 
 /// The decision about a [`Check`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,9 +32,16 @@ pub enum Admission {
     Accepted(Option<HostSubnets>),
 }
 
-/// Checks that no other host has a different definition, the same tunnel address, or one of the fixed host subnets.
+/// Checks that no other host has a different definition, the same tunnel address, an address in the network, or one
+/// of the fixed host subnets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
     definition::check(check, members.others())?;
+    // With running containers, the route exists already, and it is reported as a problem.
+    if !members.this.networks.contains_key(&check.vni)
+        && let Some(problem) = find_covered_host(check.vni, &check.definition, members)
+    {
+        return Err(problem);
+    }
 
     for subnet in check.fixed_subnets() {
         if let Some(host) = claims.earlier_user(check.vni, subnet, &members.competition()) {
@@ -79,9 +90,28 @@ pub(super) fn decide(
 
 /// The decision if no host subnet is free.
 pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
-    let advice = "create the network with a larger subnet and smaller parts on all hosts: \
-                  --subnet 10.128.0.0/14 -o hostPrefix=26";
-    refuse(check, &members.this, &format!("other hosts have all parts of {subnet}"), advice)
+    let mut what = format!("other hosts have all parts of {subnet}");
+    let mut advice = "create the network with a larger subnet and smaller parts on all hosts: \
+                      --subnet 10.128.0.0/14 -o hostPrefix=26"
+        .to_owned();
+
+    let holders =
+        members.known.iter().filter(|host| host.claims.get(&check.vni).is_some_and(|claim| !claim.subnets.is_empty()));
+    let is_down = |host: &&KnownHost| {
+        !members
+            .replicas
+            .get(host.address)
+            .is_some_and(|member| member.record.id == host.id && members.is_alive(member))
+    };
+    let mut down: Vec<&KnownHost> = holders.filter(is_down).collect();
+    down.sort_by_key(|host| host.last_heartbeat);
+    if !down.is_empty() {
+        let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
+        let more = if down.len() > MAX_NAMES { ", …" } else { "" };
+        what.push_str(&format!(", and {} of them are down: {}{more}", down.len(), names.join(", ")));
+        advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
+    }
+    refuse(check, &members.this, &what, &advice)
 }
 
 fn refuse(check: &Check, host: &Member, what: &str, advice: &str) -> Admission {

@@ -117,6 +117,7 @@ impl Claims {
         let before = self.get(check.vni).cloned();
         let network = SharedNetwork {
             mtu: before.as_ref().and_then(|claim| claim.network.mtu),
+            creator: before.as_ref().and_then(|claim| claim.network.creator.clone()),
             host_prefixes: check.host_prefixes.clone(),
             ingress: check.ingress,
             ..SharedNetwork::new(check.vni, &check.definition)
@@ -220,6 +221,21 @@ impl Claims {
     /// Ends the claim in a network. Returns whether there was one.
     pub(super) fn release(&mut self, vni: Vni) -> bool {
         self.networks.remove(&vni).is_some()
+    }
+
+    /// Lets the host subnets that are older than a time rank like new claims, because other hosts may have taken them.
+    /// Returns whether there were any.
+    pub(super) fn demote(&mut self, unix_time: u64) -> bool {
+        let mut is_changed = false;
+        for OwnClaim { claim, .. } in self.networks.values_mut() {
+            if claim.subnets.values().flatten().any(|since| *since < unix_time) {
+                // Their order stays, because the oldest has the gateway.
+                let in_use = claim.subnets_in_use().into_iter().zip(unix_time..);
+                claim.subnets.extend(in_use.map(|(subnet, since)| (subnet, Some(since))));
+                is_changed = true;
+            }
+        }
+        is_changed
     }
 
     /// The host subnets that are in use in a network, with their gateways.
@@ -334,6 +350,7 @@ mod tests {
                 encrypted: false,
             },
             local: [192, 0, 2, 7].into(),
+            local_source: None,
             host_subnets: Vec::new(),
             host_prefixes: [(subnet, 24)].into(),
             requested: BTreeSet::new(),
@@ -361,6 +378,7 @@ mod tests {
             last_heartbeat: 1000,
             vteps: BTreeMap::new(),
             claims: [(94, earlier)].into(),
+            is_removed: false,
         });
         let lost = Settled::Lost { network: "web".into(), subnet: preferred, replacement: Some(next) };
         assert_eq!(claims.settle(&competition(&rivals), start + CLAIM_TIME), [lost]);

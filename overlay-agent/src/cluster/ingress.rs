@@ -61,6 +61,7 @@ mod tests {
                 host_prefixes: divided.iter().map(|(subnet, prefix)| (subnet.parse().unwrap(), *prefix)).collect(),
                 encrypted: false,
                 ingress: true,
+                creator: None,
             };
             let subnets = subnets.iter().map(|subnet| (subnet.parse().unwrap(), Some(1))).collect();
             let ingress = ingress_subnet(&Claim { network, subnets }).map(|subnet| subnet.to_string());

@@ -14,6 +14,10 @@ const ABSENT_AFTER: u64 = 5;
 /// How long a host that is down is listed, in seconds.
 pub(super) const LISTED: u64 = 24 * 3600;
 
+/// By how many seconds the entry of a removed host is dated ahead. It must be newer than the last heartbeat on all
+/// other hosts, whose clocks may differ.
+const REMOVAL_LEAD: u64 = 60;
+
 /// The hosts by address and id. A DHCP server may give the address of a host that is down to another one.
 #[derive(Debug, Default)]
 pub(super) struct KnownHosts(pub(super) BTreeMap<(SocketAddr, Option<HostId>), KnownHost>);
@@ -23,14 +27,28 @@ impl KnownHosts {
         self.0.insert((host.address, host.id), host);
     }
 
+    /// The hosts that belong to the cluster.
     pub(super) fn iter(&self) -> impl Iterator<Item = &KnownHost> {
-        self.0.values()
+        self.0.values().filter(|host| !host.is_removed)
+    }
+
+    /// The hosts that have left the cluster, or were removed.
+    pub(super) fn removed(&self) -> impl Iterator<Item = &KnownHost> {
+        self.0.values().filter(|host| host.is_removed)
+    }
+
+    /// Marks a host as removed, which frees its host subnets.
+    pub(super) fn remove(&mut self, host: KnownHost) {
+        let last_heartbeat = host.last_heartbeat.max(unix_time() + REMOVAL_LEAD);
+        let (vteps, claims) = (BTreeMap::new(), BTreeMap::new());
+        self.insert(KnownHost { is_removed: true, last_heartbeat, vteps, claims, ..host });
     }
 
     /// The hosts for a file that is not written each second: of a live host, only the hour of its last heartbeat.
     pub(super) fn to_saved(&self) -> Vec<KnownHost> {
-        let mut hosts: Vec<KnownHost> = self.iter().cloned().collect();
-        for host in hosts.iter_mut().filter(|host| host.last_heartbeat + ABSENT_AFTER > unix_time()) {
+        let mut hosts: Vec<KnownHost> = self.0.values().cloned().collect();
+        for host in hosts.iter_mut().filter(|host| !host.is_removed && host.last_heartbeat + ABSENT_AFTER > unix_time())
+        {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
         hosts
@@ -45,11 +63,14 @@ impl KnownHosts {
     /// Remembers a host that is alive.
     pub(super) fn add_live(&mut self, member: &Member) {
         let Member { address, record, claims, .. } = member;
+        if self.0.get(&(*address, record.id)).is_some_and(|host| host.overrides(member)) {
+            return;
+        }
         if !self.0.contains_key(&(*address, record.id)) {
             self.0.retain(|_, host| !host.is_replaced_by(*address, &record.name));
         }
 
-        self.insert(KnownHost {
+        let host = KnownHost {
             id: record.id,
             name: record.name.clone(),
             version: record.version.clone(),
@@ -57,23 +78,26 @@ impl KnownHosts {
             last_heartbeat: unix_time(),
             vteps: member.vteps(),
             claims: claims.clone(),
-        });
+            is_removed: false,
+        };
+        if record.has_left { self.remove(host) } else { self.insert(host) }
     }
 
     /// Remembers a host that another one advertises as absent, unless a later heartbeat of it is known.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
-        let is_outdated = self.iter().any(|host| {
+        let is_outdated = self.0.values().any(|host| {
             let is_same =
                 absent.is_replaced_by(host.address, &host.name) || (host.id.is_some() && host.id == absent.id);
             is_same && host.last_heartbeat >= absent.last_heartbeat
         });
         if !is_outdated {
+            self.0.retain(|_, host| !absent.is_removed || host.id.is_none() || host.id != absent.id);
             self.insert(absent.clone());
         }
     }
 
-    /// The unreachable hosts about which hosts that join later must know: those with host subnets, and those that are
-    /// down since the last day.
+    /// The unreachable hosts about which hosts that join later must know: those with host subnets, those that are
+    /// down since the last day, and removed ones.
     pub(super) fn absent(&self) -> Vec<KnownHost> {
         let now = unix_time();
         let absent = self.iter().filter(|host| {
@@ -81,7 +105,7 @@ impl KnownHosts {
             let has_subnet = !host.claims.is_empty() || !host.vteps.is_empty();
             heartbeat_age >= ABSENT_AFTER && (has_subnet || heartbeat_age < LISTED)
         });
-        absent.cloned().collect()
+        absent.chain(self.removed()).cloned().collect()
     }
 
     /// Forgets the previous addresses of this host, and of the `alive` hosts.
@@ -93,6 +117,16 @@ impl KnownHosts {
 }
 
 impl KnownHost {
+    /// Whether this is the entry of a removed host, and stays although the host seems to be alive: one that returns
+    /// must first learn of its removal, and give up the rank of its claims.
+    pub(super) fn overrides(&self, member: &Member) -> bool {
+        let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
+        self.is_removed
+            && self.id == member.record.id
+            && !upgrade::is_first_version(member.record.version.as_deref())
+            && times.any(|since| *since < self.last_heartbeat)
+    }
+
     /// Whether the host with an address and a name is this one, possibly after an upgrade or a new installation.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         self.address == address && (self.name == name || upgrade::is_known_by_address(self.id))

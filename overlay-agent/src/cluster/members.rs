@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::SharedNetwork;
+use agent_protocol::{SharedNetwork, Vni};
+use ipnet::IpNet;
+use rand::seq::SliceRandom;
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -19,9 +21,15 @@ use crate::clock::{STALE_TIME, unix_time};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses, tunnel_address};
 use crate::transport::{Datagrams, Port, Statistics};
+use crate::upgrade;
 
 /// How long the other hosts have to answer after the start of the agent, before they count as missing.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How many known hosts a host without contact tries each second.
+const MAX_CONTACTS: usize = 8;
+/// How often, on average, any other host tries one. That joins the sides of a partition.
+const REUNION_SECONDS: u32 = 10;
 
 /// This host and the others.
 pub struct Members {
@@ -55,7 +63,8 @@ impl Members {
         let seeds = Seeds::contact(config.seeds.clone(), addresses.outside, gossip.clone());
 
         let version = Some(env!("CARGO_PKG_VERSION").to_owned());
-        let record = HostRecord { name: config.name.clone(), epoch: 1, id: Some(id), version, tunnel: None };
+        let record =
+            HostRecord { name: config.name.clone(), epoch: 1, id: Some(id), version, tunnel: None, has_left: false };
         let this = Member::new(address, record);
         Ok(Self { id, addresses, port, seeds, gossip, this, replicas: Replicas::new(), known, alive: BTreeSet::new() })
     }
@@ -110,7 +119,10 @@ impl Members {
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
             // A previous installation on this host does not return.
-            if absent.id != Some(*id) && !absent.is_replaced_by(this.address, &this.record.name) {
+            let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
+            let has_returned =
+                absent.is_removed && alive.iter().any(|host| host.address == absent.address && !absent.overrides(host));
+            if !is_own && !has_returned {
                 known.add_absent(absent);
             }
         }
@@ -122,24 +134,53 @@ impl Members {
         }
 
         let has_lowest_id = alive.iter().filter_map(|host| host.record.id).all(|other_id| other_id > *id);
-        let absent = if has_lowest_id { known.absent() } else { Vec::new() };
+        let absent = if has_lowest_id {
+            known.absent()
+        } else {
+            // That host must first learn of a host that was removed here.
+            let is_advertised = |removed: &KnownHost| {
+                let mut advertised = alive.iter().flat_map(|host| &host.absent);
+                advertised.any(|other| other.is_removed && other.address == removed.address)
+            };
+            known.removed().filter(|host| !is_advertised(host)).cloned().collect()
+        };
         known.expire();
         std::mem::replace(&mut this.absent, absent) != this.absent
     }
 
-    /// Forgets the previous addresses of hosts whose address has changed. Returns whether there were any.
+    /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether there were
+    /// any.
     ///
     /// Such a host may still answer pings there. It is replaced only when `is_complete` says that all its endpoints
     /// have arrived, so that its containers stay connected.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
-        let moved = self.others().filter(|host| host.record.id.is_some_and(|id| ids.contains(&id)));
+        let is_removed = |host: &Member| {
+            self.known.removed().any(|removed| removed.address == host.address && removed.id == host.record.id)
+        };
+        let moved = self.others().filter(|host| is_removed(host) || host.record.id.is_some_and(|id| ids.contains(&id)));
         let previous: Vec<SocketAddr> =
             moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
 
         previous.iter().for_each(|address| self.replicas.forget(*address));
         !previous.is_empty()
+    }
+
+    /// Contacts some of the known hosts that are not alive, so that the cluster does not depend on its seeds. Call it
+    /// once a second.
+    pub(super) fn contact_absent_hosts(&self) {
+        let is_alone = self.replicas.live_hosts(&self.this).next().is_none();
+        if !is_alone && !rand::random_ratio(1, REUNION_SECONDS) {
+            return;
+        }
+
+        // The address of a host that is long gone may belong to a stranger.
+        let is_wanted = |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+        let absent = self.known.iter().filter(|host| is_wanted(host) && !self.replicas.is_alive(host.address));
+        let mut absent: Vec<SocketAddr> = absent.map(|host| host.address).collect();
+        absent.shuffle(&mut rand::rng());
+        absent.into_iter().take(if is_alone { MAX_CONTACTS } else { 1 }).for_each(|host| self.gossip.gossip(host));
     }
 
     /// The input of this host's claims.
@@ -173,10 +214,11 @@ impl Members {
         host.record.id.filter(|_| has_tunnels).map(|id| tunnel_address(id).into())
     }
 
-    /// The hosts that are down since the last day.
+    /// The hosts that are down since the last day, or still have host subnets.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
-            let is_listed = !self.is_starting() && unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+            let is_listed = !self.is_starting() && (is_recent || !host.subnets().is_empty());
             is_listed && !self.others().any(|member| member.address == host.address)
         })
     }
@@ -189,11 +231,49 @@ impl Members {
     /// How the cluster defines a network, if any other host has it.
     pub(crate) fn find_network(&self, name: &str) -> Option<SharedNetwork> {
         let claimed = self.known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network);
-        claimed.filter(|network| network.name == name).min().cloned().or_else(|| {
+        let named = claimed.filter(|network| network.name == name);
+        // A host that has the network from a file does not know how it was created.
+        named.min_by_key(|network| (network.creator.is_none(), *network)).cloned().or_else(|| {
             let mut networks = self.others().flat_map(|host| &host.networks);
             let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
             Some(SharedNetwork::new(*vni, &record.definition))
         })
+    }
+
+    /// The networks of the other hosts whose agents run, or have run a moment ago.
+    pub(crate) fn list_networks(&self) -> Vec<SharedNetwork> {
+        let claimed = self.others().flat_map(|host| host.claims.values()).map(|claim| &claim.network.name);
+        let used = self.others().flat_map(|host| host.networks.values()).map(|record| &record.definition.name);
+        let names: BTreeSet<&String> = claimed.chain(used).collect();
+        names.into_iter().filter_map(|name| self.find_network(name)).collect()
+    }
+
+    /// The tunnel address for a network that names none: that of the agent. `None` if other hosts use, or will use,
+    /// that of their default route, because hosts must reach each other by the same way.
+    pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
+        let differs = |host: &KnownHost| {
+            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+            match host.vteps.get(&vni) {
+                Some(vtep) => *vtep != host.address.ip(),
+                None => is_recent && upgrade::is_first_version(host.version.as_deref()),
+            }
+        };
+        (!self.known.iter().any(differs)).then(|| self.addresses.outside.ip())
+    }
+
+    /// The host subnets of this host.
+    pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {
+        self.this.subnets()
+    }
+
+    /// Where the agent of this host receives datagrams.
+    pub(crate) const fn own_address(&self) -> SocketAddr {
+        self.addresses.outside
+    }
+
+    /// The UDP port of the agent.
+    pub(crate) const fn port(&self) -> &Port {
+        &self.port
     }
 
     /// Whether a host has sent a datagram to this one with a key that is still valid. Shortly after the start, it may

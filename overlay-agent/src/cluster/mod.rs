@@ -14,6 +14,7 @@ mod merge;
 mod problems;
 mod push;
 mod records;
+mod removal;
 mod replicas;
 mod schedule;
 mod seeds;
@@ -70,6 +71,8 @@ pub struct Cluster {
     claims: Claims,
     view: View,
     schedule: Schedule,
+    /// The time with which other hosts have last advertised this one as removed.
+    own_removal: Option<u64>,
 }
 
 impl Cluster {
@@ -99,7 +102,7 @@ impl Cluster {
         let members =
             Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
-        Ok(Self { members, subscriptions, claims, view: View::default(), schedule })
+        Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })
     }
 
     /// Waits until hosts, endpoints or problems have changed, and returns what has. Can be cancelled.
@@ -142,6 +145,10 @@ impl Cluster {
             self.schedule.remembered = Some(Instant::now());
             self.remember_and_expire();
         }
+        if self.schedule.contacted.elapsed() >= REMEMBER_INTERVAL {
+            self.schedule.contacted = Instant::now();
+            self.members.contact_absent_hosts();
+        }
         if reads_all {
             self.settle_claims();
         }
@@ -167,7 +174,8 @@ impl Cluster {
 
     /// Remembers the live hosts, and ends what is too old: previous addresses of hosts, visits, and claims.
     fn remember_and_expire(&mut self) {
-        let Self { members, subscriptions, claims, view, schedule } = self;
+        self.accept_own_removal();
+        let Self { members, subscriptions, claims, view, schedule, .. } = self;
         schedule.needs_write |= members.remember();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
@@ -357,6 +365,7 @@ impl Cluster {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
         problems.extend(problems::host_problems(&self.members));
+        problems.extend(problems::subnet_problems(&self.members));
 
         for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);

@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 
 use super::members::Members;
+use super::records::NetworkRecord;
 use crate::host::is_tunnel_address;
-use crate::problem::{Problem, host_problem};
+use crate::networks::{Definition, Vni};
+use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::Rejection;
 
 /// The problems with other hosts and with the seeds.
@@ -58,14 +60,61 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        if !(members.is_own_address(address) || members.answers_at(address) || members.is_starting()) {
+        // A host that is down is listed as such, and the others do not need it.
+        let is_dispensable = members.replicas.live_hosts(&members.this).next().is_some()
+            && members.known.iter().any(|host| host.address == address);
+        let is_removed = members.known.removed().any(|host| host.address == address);
+        let is_missing = !(members.is_own_address(address) || members.answers_at(address) || members.is_starting());
+        if is_missing && !is_dispensable && !is_removed {
             let port = address.port();
-            let advice =
-                format!("check that overlay-agent runs there with the same key, and that UDP port {port} is open");
+            let advice = format!(
+                "check that overlay-agent runs there with the same key, and that UDP port {port} is open; if the host is \
+                 gone, delete it from `seeds`"
+            );
             problems.push(host_problem(&seed, format!("seed {seed} does not answer"), advice));
         }
     }
     problems
+}
+
+/// The networks of this host whose subnets contain the address of a host, or have another name on other hosts.
+pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (&vni, NetworkRecord { definition, .. }) in &members.this.networks {
+        problems.extend(find_covered_host(vni, definition, members));
+        if members.others().any(|host| host.networks.contains_key(&vni)) {
+            continue;
+        }
+
+        // Two networks may have one subnet on purpose. Then some host has both, or each has several hosts.
+        let mut theirs = members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
+        let twin = theirs.find(|(_, (other_vni, other))| {
+            !members.this.networks.contains_key(other_vni)
+                && other.definition.name != definition.name
+                && !other.definition.subnets.is_disjoint(&definition.subnets)
+        });
+        if let Some((host, (_, other))) = twin {
+            let (host, other) = (&host.record.name, &other.definition.name);
+            let what = format!("{host} has the same subnet in the network {other}, and the two are not connected");
+            let advice = "for one network, use the same name on all hosts (in a Compose file, set `name:` of the \
+                          network); for two, use different subnets";
+            problems.push(network_problem(vni, &definition.name, host, &what, advice));
+        }
+    }
+    problems
+}
+
+/// The problem that a subnet of a network contains the address of another host, which its route would cut off.
+pub(super) fn find_covered_host(vni: Vni, definition: &Definition, members: &Members) -> Option<Problem> {
+    members.others().find_map(|host| {
+        let mut addresses = host.networks.values().map(|network| network.vtep).chain([host.address.ip()]);
+        let (address, subnet) = addresses
+            .find_map(|address| Some((address, definition.subnets.iter().find(|subnet| subnet.contains(&address))?)))?;
+
+        let name = &host.record.name;
+        let what = format!("its subnet {subnet} contains {address}, the address of {name}, which this host would lose");
+        Some(network_problem(vni, &definition.name, name, &what, "create the network with another --subnet"))
+    })
 }
 
 /// The name and the address of a host, or only the address if it is no member.

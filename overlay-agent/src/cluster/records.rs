@@ -42,6 +42,9 @@ pub(crate) struct HostRecord {
     /// How it is reached through WireGuard. `None`: not at all.
     #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
+    /// Whether it has left the cluster, and its agent is about to end.
+    #[serde(default, rename = "left", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_left: bool,
 }
 
 /// What a host has claimed in a network.
@@ -80,6 +83,16 @@ pub struct KnownHost {
     #[serde(rename = "tunnels")]
     pub(crate) vteps: BTreeMap<Vni, IpAddr>,
     pub(super) claims: BTreeMap<Vni, Claim>,
+    /// Whether it has left the cluster, or was removed. The entry has no claims then, and replaces older ones.
+    #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_removed: bool,
+}
+
+impl KnownHost {
+    /// Its host subnets in all networks.
+    pub(crate) fn subnets(&self) -> BTreeSet<IpNet> {
+        self.claims.values().flat_map(Claim::subnets_in_use).collect()
+    }
 }
 
 /// A network in which a host takes part.
@@ -166,6 +179,11 @@ impl Member {
     /// Its tunnel address in each network.
     pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
         self.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect()
+    }
+
+    /// Its host subnets in all networks.
+    pub(crate) fn subnets(&self) -> BTreeSet<IpNet> {
+        self.claims.values().flat_map(Claim::subnets_in_use).collect()
     }
 
     /// Its endpoints in a network.

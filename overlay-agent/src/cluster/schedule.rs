@@ -26,6 +26,8 @@ pub(super) struct Schedule {
     pub(super) checked: Option<Instant>,
     /// When the live hosts were last remembered. `None`: they must be remembered now.
     pub(super) remembered: Option<Instant>,
+    /// When hosts that are not alive were last contacted.
+    pub(super) contacted: Instant,
     /// Whether this host has changed since it last wrote its state.
     pub(super) needs_write: bool,
     /// The earliest time of the next write.
@@ -35,7 +37,15 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn new() -> Self {
         let (ticks, next_write) = (ticks(CHECK_INTERVAL), Instant::now() + WRITE_INTERVAL);
-        Self { wake: Arc::default(), ticks, checked: None, remembered: None, needs_write: true, next_write }
+        Self {
+            wake: Arc::default(),
+            ticks,
+            checked: None,
+            remembered: None,
+            contacted: Instant::now(),
+            needs_write: true,
+            next_write,
+        }
     }
 
     /// Waits until something may be due. Can be cancelled.

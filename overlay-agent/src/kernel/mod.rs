@@ -9,6 +9,7 @@ mod local;
 mod notifications;
 mod overlay;
 mod plan;
+mod tunnel_addresses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,19 +18,18 @@ use std::time::{Duration, Instant};
 use linux::Linux;
 use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
-use model::{Kernel as _, KernelError, Link, Netns, Vxlan};
+use model::{Kernel as _, KernelError, Netns, Vxlan};
 use netfilter::HostFirewall;
 use netlink::{Netlink, Refusal};
-use tracing::{info, warn};
 
-use crate::host::is_tunnel_address;
 use crate::networks::{EndpointChanges, LocalNetworks, RemoteNetworks, Vni};
 use crate::notifications::Received;
 use crate::upgrade;
 use entry::{Change, Key};
 pub use notifications::watch_overlays;
-use overlay::{Devices, Overlay, Tables, control_plane_overlay};
+use overlay::{Devices, Overlay, Tables};
 use plan::endpoint_entries;
+pub(crate) use tunnel_addresses::TunnelAddresses;
 
 /// How many changes are sent at once. The kernel's answers must fit into the socket's buffer (about 200 KiB).
 const MAX_BATCH_CHANGES: usize = 128;
@@ -241,49 +241,6 @@ impl OverlayTables {
             changes.extend(added.map(|(link, entry)| Change::SetRemote(*link, *entry)));
         }
         self.apply(&changes)
-    }
-
-    /// Gives the overlays whose tunnel address this host does not have any more another one: that of their interface,
-    /// or `host_address`.
-    ///
-    /// # Errors
-    /// If the kernel does not list its links or addresses.
-    pub fn replace_lost_tunnel_addresses(&mut self, host_address: IpAddr) -> Result<(), KernelError> {
-        let links = self.linux.links(Netns::Host, 0)?;
-        let overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
-        if overlays.is_empty() {
-            return Ok(());
-        }
-
-        let addresses = self.linux.all_addresses(Netns::Host)?;
-        let mut batch = self.socket.batch();
-        for (device, vxlan) in overlays {
-            if addresses.iter().any(|(_, net)| net.addr() == vxlan.local) {
-                continue;
-            }
-
-            let of_interface = addresses.iter().filter(|(link, _)| *link == vxlan.underlay).map(|(_, net)| net.addr());
-            // If the host has lost its only address, there is no other one yet.
-            let mut candidates = of_interface.chain([host_address]).filter(|address| *address != vxlan.local);
-            // With the address of the host, the packets of an encrypted network would be sent in clear text.
-            let replacement = candidates.find(|address| {
-                address.is_ipv4() == vxlan.local.is_ipv4()
-                    && is_tunnel_address(*address) == is_tunnel_address(vxlan.local)
-            });
-            if let Some(address) = replacement {
-                info!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local);
-                linux::set_tunnel_address(&mut batch, device.index, address);
-            }
-        }
-
-        if batch.count() > 0 {
-            let answers = self.socket.exchange(&batch, |_| {});
-            let answers = answers.map_err(|error| KernelError::io("change tunnel addresses", &error))?;
-            for refusal in answers.into_iter().filter_map(Result::err) {
-                warn!("{}", refused("change a tunnel address", refusal));
-            }
-        }
-        Ok(())
     }
 
     fn read_all(&mut self) -> Result<Tables, KernelError> {

@@ -22,7 +22,7 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tracing::debug;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -41,6 +41,9 @@ const MAX_WAITING_MESSAGES: usize = 256;
 /// The size limit of decompressed messages, in bytes. Those of chitchat are a little shorter.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
+/// The instance of the messages that ask a host to take part in a port test. No VNI has this number.
+const PORT_TEST: u32 = u32::MAX - 7;
+
 /// A received message, decoded and as bytes.
 struct Received {
     from: SocketAddr,
@@ -57,6 +60,7 @@ pub(crate) struct Port {
     outbox: mpsc::UnboundedSender<Outgoing>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
+    port_tests: broadcast::Sender<u64>,
 }
 
 enum Outgoing {
@@ -68,8 +72,13 @@ impl Port {
     /// Starts a task that sends and receives. `address` is where other hosts reach this one.
     pub(crate) fn start(datagrams: impl Datagrams, address: SocketAddr, keys: Keys) -> io::Result<Self> {
         let (outbox, outgoing) = mpsc::unbounded_channel();
-        let port =
-            Self { keys: watch::Sender::new(keys), outbox, inboxes: Inboxes::default(), statistics: Arc::default() };
+        let port = Self {
+            keys: watch::Sender::new(keys),
+            outbox,
+            inboxes: Inboxes::default(),
+            statistics: Arc::default(),
+            port_tests: broadcast::Sender::new(MAX_WAITING_MESSAGES),
+        };
         let worker = Worker {
             datagrams,
             address,
@@ -80,6 +89,7 @@ impl Port {
             sessions: HashMap::new(),
             inboxes: port.inboxes.clone(),
             statistics: port.statistics.clone(),
+            port_tests: port.port_tests.clone(),
             compressor: Compressor::new(1)?,
             decompressor: Decompressor::new()?,
         };
@@ -101,6 +111,16 @@ impl Port {
     pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
         // Fails only if the port is closed, which `Instance` reports.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
+    }
+
+    /// Asks another host to answer the probes of the port test with this number.
+    pub(crate) fn request_port_test(&self, to: SocketAddr, test: u64) {
+        self.send(to, PORT_TEST, test.to_be_bytes().into());
+    }
+
+    /// The numbers of the port tests that other hosts request.
+    pub(crate) fn port_tests(&self) -> broadcast::Receiver<u64> {
+        self.port_tests.subscribe()
     }
 
     /// Makes another process answer with an empty datagram.
@@ -181,6 +201,7 @@ struct Worker<D> {
     sessions: HashMap<u64, Session>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
+    port_tests: broadcast::Sender<u64>,
     /// Compression reduces messages to a fifth, because each has a list of all hosts.
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
@@ -312,6 +333,12 @@ impl<D: Datagrams> Worker<D> {
     /// Passes a message to its chitchat instance. If this host has left the network, the message is dropped.
     fn deliver(&mut self, instance: u32, from: SocketAddr, message: &[u8]) -> Result<(), Rejection> {
         let message = self.decompressor.decompress(message, MAX_MESSAGE_BYTES).map_err(|_| Rejection::Malformed)?;
+        if instance == PORT_TEST {
+            let test = message.try_into().map_err(|_| Rejection::Malformed)?;
+            // Fails only if nothing answers port tests.
+            let _ = self.port_tests.send(u64::from_be_bytes(test));
+            return Ok(());
+        }
         let decoded = ChitchatMessage::deserialize(&mut message.as_slice()).map_err(|_| Rejection::Malformed)?;
         let mut inboxes = lock(&self.inboxes);
         if let Some(inbox) = inboxes.get(&instance)

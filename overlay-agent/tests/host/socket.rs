@@ -105,6 +105,8 @@ fn status() -> Status {
         version: Some("0.2.0".into()),
         firewall_layout: 2,
         hosts: vec![Host {
+            subnets: Default::default(),
+            ports: Vec::new(),
             name: "two".into(),
             address: ([192, 0, 2, 8], 4794).into(),
             alive: true,

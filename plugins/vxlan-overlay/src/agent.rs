@@ -1,6 +1,7 @@
 //! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host
 //! has.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -12,11 +13,14 @@ use model::{Context, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Vxlan};
 use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
 
-const ADVICE: &str = "start it with: systemctl start overlay-agent; or list the hosts in peers";
+const ADVICE: &str =
+    "start it with: systemctl start overlay-agent; `cnm status` says why it does not run; or list the hosts in peers";
 
 /// The network, as the configuration of this host defines it.
 pub(crate) struct Check<'a> {
     pub(crate) vxlan: &'a Vxlan,
+    /// The JSON of `agent_protocol::LocalSource`.
+    pub(crate) local_source: &'a str,
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
     pub(crate) ingress: bool,
@@ -72,6 +76,7 @@ impl Check<'_> {
             ("mtu", u64::from(self.mtu).into()),
             ("subnets", strings(self.subnets.map_or(&[], |subnets| &subnets.network))),
             ("local", self.vxlan.local.to_string().into()),
+            ("localSource", self.local_source.into()),
             ("parts", strings(self.subnets.map_or(&[], |subnets| &subnets.host))),
             ("hostPrefixes", Json::Object(prefixes.collect())),
             ("requested", strings(&requested)),
@@ -123,6 +128,16 @@ impl Check<'_> {
             format!("overlay-agent does not run, and this host has no part of {subnets} to assign addresses from");
         Err(Error::new(code, msg).with_details(ADVICE))
     }
+}
+
+/// The tunnel address that the agent chooses for a network. If it does not run, the last one of the network.
+pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> {
+    let request = object([("tunnel", object([("vni", u64::from(vni).into())]))]);
+    if let Ok(line) = (context.overlay_agent)(&request.to_string()) {
+        return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
+    }
+    let (_, saved) = read_state_file(context, &format!("{vni}.json"))?;
+    Node::root(&Json::parse(saved.as_bytes()).ok()?).object("tunnel").ok()??.ip("address").ok()?
 }
 
 /// Reads the newest version of a file that the agent has saved. Returns its path and its content.

@@ -6,12 +6,13 @@ use bridge::{Bridge, OtherHosts};
 use cni::json::Node;
 use cni::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
-use model::{Context, ControlPlane, Mac, Route, Vxlan};
+use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 
-use crate::agent::Check;
+use crate::agent::{Check, tunnel_address};
 use crate::peers::Peers;
+use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
-use crate::underlay::{Underlay, UnderlayConf};
+use crate::underlay::{Underlay, UnderlayConf, kernel_error};
 
 /// The UDP port that IANA has assigned to VXLAN.
 const DEFAULT_PORT: u16 = 4789;
@@ -98,12 +99,18 @@ impl Overlay {
 
         let underlay_conf = UnderlayConf::parse(&conf)?;
         let mut peers = Peers::parse(request)?;
-        let underlay = underlay_conf.resolve(request, context.host, &mut peers)?;
+        let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent) && !underlay_conf.encrypted;
+        let preferred = if has_agent { preferred_address(context, vni, &underlay_conf)? } else { None };
+        let underlay = underlay_conf.resolve(request, context.host, &mut peers, preferred)?;
+        let local_source = underlay_conf.local_source(&underlay);
         let mtu = choose_mtu(request, bridge.mtu(), &underlay)?;
         let other_hosts = if peers.control_plane().is_some() { OtherHosts::ControlPlane } else { OtherHosts::Learn };
         let bridge = bridge.with_mtu(Some(mtu)).with_other_hosts(other_hosts);
-        let Underlay { local, device, local_device, interfaces, vpn_subnets, .. } = underlay;
+        let Underlay { local, named_device, device, local_device, interfaces, vpn_subnets, .. } = underlay;
         let vxlan = Vxlan { vni, port, local, group: peers.group(), underlay: device, learning: peers.learns() };
+        if request.command == Command::Status {
+            check_port(request, context, &vxlan)?;
+        }
 
         let division = Division {
             local,
@@ -122,7 +129,7 @@ impl Overlay {
         let sender_devices = match peers.control_plane() {
             Some(ControlPlane::OverlayAgent) => {
                 let encrypted = underlay_conf.encrypted;
-                let check = Check { vxlan: &vxlan, mtu, encrypted, ingress, subnets: subnets.as_ref() };
+                let check = Check { vxlan: &vxlan, local_source, mtu, encrypted, ingress, subnets: subnets.as_ref() };
                 let response = check.ask(request, context)?;
                 if let Some(claimed) = &response.host_subnets {
                     subnets = Division { claimed: Some(claimed), ..division }.apply(request)?;
@@ -143,7 +150,7 @@ impl Overlay {
             bridge,
             vxlan,
             peers,
-            underlay: underlay_conf.device,
+            underlay: named_device,
             local_device,
             sender_devices,
             last_resorts: vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet)).collect(),
@@ -199,6 +206,17 @@ impl Overlay {
         let [_, high, middle, low] = self.vxlan.vni.to_be_bytes();
         Mac([0x02, b'v', b'x', high, middle, low])
     }
+}
+
+/// The tunnel address for a network of `overlay-agent`: that of its VXLAN device, so that running containers keep it,
+/// or else that of the agent.
+fn preferred_address(context: &Context<'_>, vni: u32, conf: &UnderlayConf) -> Result<Option<IpAddr>, Error> {
+    let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
+    Ok(match device.map(|device| device.kind) {
+        Some(LinkKind::Vxlan(existing)) => Some(existing.local),
+        _ if conf.is_default() => tunnel_address(context, vni),
+        _ => None,
+    })
 }
 
 /// Returns the MTU of the overlay: `requested`, or the MTU of the underlay minus the VXLAN headers.

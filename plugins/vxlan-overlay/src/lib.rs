@@ -9,6 +9,7 @@
 mod agent;
 mod conf;
 mod peers;
+mod port;
 mod subnet;
 mod underlay;
 mod upgrade;
@@ -58,7 +59,8 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
                    ov<vni> unless the key bridge has another name
   port             UDP port, 4789 by default, the same on all hosts
   encrypted        true: WireGuard encrypts the packets between the hosts. overlay-agent connects them, and needs UDP port 4795
-  underlay, local  interface, and IP address, by which the other hosts reach this one. Default: those of the default route
+  underlay, local  interface, and IP address, by which the other hosts reach this one. Default: the address that
+                   overlay-agent uses; without the agent, that of the default route
   controlPlane     how hosts learn where containers are: overlay-agent (default), or evpn for a BGP daemon like FRR
   peers            instead of controlPlane: IP addresses of all hosts, including this one
   group            instead of controlPlane: a multicast group. underlay must be an interface

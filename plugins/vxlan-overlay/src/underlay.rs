@@ -16,6 +16,8 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
+    /// The name of the interface in `underlay`, which may have an alternative one.
+    pub(crate) named_device: Option<String>,
     /// The interface that has this address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
     /// The interfaces by which packets of the other hosts arrive. Empty if they are unknown or not needed.
@@ -45,7 +47,7 @@ impl UnderlayConf {
         }
         let text = conf.text("underlay")?;
         let address = text.and_then(|text| text.parse::<IpAddr>().ok());
-        let device = if address.is_some() { None } else { model::configuration::link_name(conf, "underlay")? };
+        let device = if address.is_some() { None } else { model::configuration::any_link_name(conf, "underlay")? };
         let local = conf.ip("local")?;
         if let (Some(address), Some(local)) = (address, local)
             && address != local
@@ -77,8 +79,32 @@ impl UnderlayConf {
         }
     }
 
+    /// Whether the configuration names neither an interface nor an address.
+    pub(crate) const fn is_default(&self) -> bool {
+        self.device.is_none() && self.local.is_none()
+    }
+
+    /// What selects the tunnel address: the JSON of `agent_protocol::LocalSource`.
+    pub(crate) const fn local_source(&self, underlay: &Underlay) -> &'static str {
+        if self.is_default() {
+            "default"
+        } else if self.local.is_none() && underlay.device != 0 {
+            "interface"
+        } else {
+            "fixed"
+        }
+    }
+
     /// Finds the address, the interface and the MTU on this host. Removes this host from `peers`.
-    pub(crate) fn resolve(&self, request: &Request, host: &dyn Host, peers: &mut Peers) -> Result<Underlay, Error> {
+    ///
+    /// `preferred` is used if the configuration names no address, and the host or the named interface has it.
+    pub(crate) fn resolve(
+        &self,
+        request: &Request,
+        host: &dyn Host,
+        peers: &mut Peers,
+        preferred: Option<IpAddr>,
+    ) -> Result<Underlay, Error> {
         let command = request.command;
         let family = if self.encrypted { Some(false) } else { peers.hosts().first().map(IpAddr::is_ipv4) };
 
@@ -91,9 +117,16 @@ impl UnderlayConf {
             ),
             None => None,
         };
-        let (local, local_device) = match (&device, self.local) {
-            (None, None) => default_address(command, host, peers)?,
-            _ => self.local_address(command, host, device.as_ref(), family)?,
+        let named_device = device.as_ref().map(|device| device.name.clone());
+        let mut usable = None;
+        if let Some(address) = preferred.filter(|_| self.local.is_none()) {
+            let holder = device_with_address(host, address)?;
+            usable = holder.filter(|holder| device.as_ref().is_none_or(|named| named.index == holder.index));
+        }
+        let (local, local_device) = match preferred.zip(usable) {
+            Some(preferred) => preferred,
+            None if self.is_default() => default_address(command, host, peers)?,
+            None => self.local_address(command, host, device.as_ref(), family)?,
         };
 
         if let Some(peer) = peers.hosts().iter().find(|peer| peer.is_ipv4() != local.is_ipv4()) {
@@ -129,7 +162,8 @@ impl UnderlayConf {
         };
         let device = bound.map_or(0, |device| device.index);
         let interfaces = interfaces.into_iter().map(|link| link.name).collect();
-        Ok(Underlay { local, local_device: local_device.map(|link| link.name), interfaces, device, mtu, vpn_subnets })
+        let local_device = local_device.map(|link| link.name);
+        Ok(Underlay { local, named_device, local_device, interfaces, device, mtu, vpn_subnets })
     }
 
     /// Returns the local address, and the interface that has it. `v4` is the address family of the peers, if there are
@@ -331,6 +365,6 @@ fn not_found(command: Command, text: &str) -> Error {
     )
 }
 
-fn kernel_error(error: KernelError) -> Error {
+pub(crate) fn kernel_error(error: KernelError) -> Error {
     Error::internal(error.to_string())
 }

@@ -76,6 +76,7 @@ fn request_and_responses_are_those_of_agent_protocol() {
         vni: 94,
         definition: Definition { name: "web".into(), port: 4790, mtu: 1350, subnets: [subnet].into(), encrypted: true },
         local: "fd63:6e6d::1234:5678:9abc:def0".parse().unwrap(),
+        local_source: Some(agent_protocol::LocalSource::Interface),
         host_subnets: vec!["10.94.240.0/24".parse().unwrap()],
         host_prefixes: [(subnet, 24)].into(),
         requested: ["10.94.9.9".parse().unwrap()].into(),

@@ -2,7 +2,7 @@
 
 use cnm_tests::{Finished, Running, eventually};
 
-use crate::Machine;
+use crate::{Machine, image};
 
 /// The process id of systemd in the PID namespace of the machine.
 const PID_FILE: &str = "/run/test-systemd.pid";
@@ -90,6 +90,16 @@ impl Systemd {
         let _ = self.try_run("systemctl exit");
         let _ = self.process.finish();
         self.machine
+    }
+
+    /// Writes the root file system of a container with busybox, and returns the path of its archive.
+    #[must_use]
+    #[track_caller]
+    pub fn image(&self) -> &'static str {
+        // systemd does not see the machine's temporary directory.
+        let path = "/root/image.tar";
+        self.machine.run(&format!("cp {} {path}", image::root_archive(&self.machine).display()));
+        path
     }
 
     /// Runs a command line in the namespaces of systemd, which may fail. The line is split at white space.

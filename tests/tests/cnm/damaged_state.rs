@@ -1,6 +1,6 @@
 //! State files after a power failure, and a full disk.
 
-use cnm_tests::Sandbox;
+use cnm_tests::{Conf, Sandbox};
 
 use crate::repair::connect;
 use crate::test_host::{TestHost, has_link};
@@ -50,6 +50,13 @@ fn del_succeeds_on_a_full_disk() {
             let filled = host
                 .try_run(&format!("dd if=/dev/zero of={directory}/full bs=4k count=2000 oflag=append conv=notrunc"));
             assert!(filled.error_text().contains("No space left"), "{}", filled.error_text());
+        }
+        // A runtime does not free any space before it calls the last plugin.
+        let names = Conf::new("dnsname", "web");
+        let network =
+            host.json(&format!("env NETCONFPATH=/run/conf {} inspect web", host.plugins().program("cnm").display()));
+        for id in network[0]["Containers"].as_object().unwrap().keys().take(1).map(String::as_str).chain(["unknown"]) {
+            host.call("DEL", &names, container).container(id).run().succeeds_silently();
         }
         host.cnm(&format!("disconnect web {}", container.name()));
         assert!(!has_link(container, "eth0"));

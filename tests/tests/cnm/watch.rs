@@ -123,7 +123,7 @@ mod others {
         let watcher = Watcher::start(&host, "/run/conf");
         host.run("firewall-cmd --reload");
         let line = watcher.wait_for("repaired ");
-        assert!(line.contains("is not in firewalld's zone trusted"), "{line}");
+        assert!(line.contains("in web after firewalld"), "{line}");
         assert_works("after the reload", &host, &outside, &containers);
 
         host.run("firewall-cmd --panic-on");

@@ -53,7 +53,7 @@ impl Creation<'_> {
 
         let created = created.map_err(|error| self.explain_deleted_parent(sockets, attached_to, error))?;
         if spec.netns == Netns::Host {
-            sockets.host_links.push((spec.name.clone(), created.index));
+            sockets.remember_link(&spec.name, created.index);
         }
         Ok(created)
     }

@@ -12,11 +12,11 @@ use crate::sockets::{Sockets, open_rtnetlink, refused};
 /// Looks up one link by its name or index. `None` if there is no such link.
 pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Result<Option<Link>, KernelError> {
     let what = || format!("look up {name} {netns}");
-    // The kernel answers with ERANGE if the name is longer than 15 bytes.
+    // The kernel answers with ERANGE if no link can have a name of this length.
     let absent = [Errno::ENODEV, Errno::ERANGE];
     let link = sockets.get(netns, &what, &absent, |batch| request_one(batch, name), parse)?;
     if let (Netns::Host, Some(link)) = (netns, &link) {
-        sockets.host_links.push((link.name.clone(), link.index));
+        sockets.remember_link(&link.name, link.index);
     }
     Ok(link)
 }

@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 
-use model::{Flood, Link, LinkName, LinkSpec, Mac, Netns, Peer, PortFlags};
+use model::configuration::MAX_ALTERNATIVE_NAME;
+use model::{Flood, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Peer, PortFlags};
 use netlink::{Attributes, Batch, Message, flags, read_text, read_u32};
 use nix::libc::{
-    IFF_ALLMULTI, IFF_PROMISC, IFF_UP, IFLA_ADDRESS, IFLA_AF_SPEC, IFLA_EXT_MASK, IFLA_GROUP, IFLA_IFALIAS,
-    IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA, IFLA_INFO_SLAVE_KIND, IFLA_LINK,
+    IFF_ALLMULTI, IFF_PROMISC, IFF_UP, IFLA_ADDRESS, IFLA_AF_SPEC, IFLA_ALT_IFNAME, IFLA_EXT_MASK, IFLA_GROUP,
+    IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA, IFLA_INFO_SLAVE_KIND, IFLA_LINK,
     IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES,
-    IFLA_OPERSTATE, IFLA_TXQLEN, RTM_DELLINK, RTM_GETLINK, RTM_NEWLINK, RTM_SETLINK, c_int,
+    IFLA_OPERSTATE, IFLA_TXQLEN, IFNAMSIZ, RTM_DELLINK, RTM_GETLINK, RTM_NEWLINK, RTM_SETLINK, c_int,
 };
 
 use super::{kind, vxlan};
@@ -147,7 +148,9 @@ pub(super) fn request_one(batch: &mut Batch, name: &LinkName) {
     let index = if let LinkName::Index(index) = name { *index } else { 0 };
     batch.message(RTM_GETLINK, 0, &header(0, index, 0, 0));
     if let LinkName::Name(name) = name {
-        batch.text(IFLA_IFNAME, name);
+        // Both attributes find a link by any of its names. Only alternative names can be long.
+        let is_long = (IFNAMSIZ..=MAX_ALTERNATIVE_NAME).contains(&name.len());
+        batch.text(if is_long { IFLA_ALT_IFNAME } else { IFLA_IFNAME }, name);
     }
     batch.u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
 }
@@ -234,6 +237,9 @@ fn parse_info(link: &mut Link, info: &[u8]) {
     let info = Attributes::inside(info);
     if let Some(name) = info.find(IFLA_INFO_KIND) {
         link.kind = kind::parse(name, info.find(IFLA_INFO_DATA));
+        if let (LinkKind::Vxlan(_), Some(data)) = (&link.kind, info.find(IFLA_INFO_DATA)) {
+            link.has_exclusive_port = vxlan::has_exclusive_port(Attributes::inside(data));
+        }
     }
     if info.find(IFLA_INFO_SLAVE_KIND).map(read_text).as_deref() == Some("bridge")
         && let Some(data) = info.find(IFLA_INFO_SLAVE_DATA)

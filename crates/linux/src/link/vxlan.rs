@@ -46,3 +46,14 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
         learning: data.find(IFLA_VXLAN_LEARNING).is_some_and(|value| value == [1]),
     }
 }
+
+/// Whether a VXLAN device receives packets in another way than those of cnm (`VXLAN_F_RCV_FLAGS`), so that the kernel
+/// does not let them share a socket.
+pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
+    /// `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`, `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA`, `IFLA_VXLAN_VNIFILTER`.
+    const SWITCHES: [u16; 4] = [20, 22, 25, 30];
+    /// `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL` and `IFLA_VXLAN_GPE`, which have no value.
+    const FLAGS: [u16; 3] = [23, 24, 27];
+    SWITCHES.into_iter().any(|kind| data.find(kind).is_some_and(|value| value == [1]))
+        || FLAGS.into_iter().any(|kind| data.find(kind).is_some())
+}

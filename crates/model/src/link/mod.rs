@@ -157,6 +157,8 @@ pub struct Link {
     pub port: Option<PortFlags>,
     /// `disable_ipv6` is set. `false` also if the link cannot have IPv6 at all.
     pub ipv6_off: bool,
+    /// It is a VXLAN device whose UDP port those of cnm cannot share, for example with `external` or `gbp`.
+    pub has_exclusive_port: bool,
 }
 
 impl Link {

@@ -1,6 +1,7 @@
 //! Tables, hooks and verdicts of nf_tables as values.
 
 use std::fmt;
+use std::sync::{Mutex, PoisonError};
 
 use netlink::{Batch, read_text};
 
@@ -46,9 +47,16 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A table whose name was read from the kernel. The name stays in memory until the process ends, which is soon.
+    /// A table whose name is no constant. Each name is stored once, and stays in memory until the process ends.
     pub(crate) fn read(family: TableFamily, name: String) -> Self {
-        Self { family, name: Box::leak(name.into_boxed_str()) }
+        static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
+        let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(name) = names.iter().find(|known| **known == name) {
+            return Self { family, name };
+        }
+        let name: &'static str = name.leak();
+        names.push(name);
+        Self { family, name }
     }
 }
 

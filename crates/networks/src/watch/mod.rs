@@ -1,8 +1,9 @@
 //! `cnm repair --watch`: sleeps on the kernel's notifications, and repairs what other programs have deleted.
 //!
-//! `events` finds out what may be broken, `round` repairs it, and `failures` has what is tried again. This module
-//! decides when.
+//! `events` and `daemons` find out what may be broken, `round` repairs it, and `failures` has what is tried again. This
+//! module decides when.
 
+mod daemons;
 mod events;
 mod failures;
 mod round;
@@ -16,6 +17,7 @@ use libcni::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::log;
 
+use daemons::Daemons;
 use events::{Extent, Monitors, Suspicion};
 use failures::Failures;
 use round::Round;
@@ -45,9 +47,11 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut schedule = Schedule::new();
     let mut suspicion = Suspicion::default();
     let mut failures = Failures::default();
+    let mut daemons = Daemons::new();
     loop {
         let timeout = schedule.next_round(&failures).saturating_duration_since(Instant::now());
-        if monitors.wait(timeout.min(UPGRADE_INTERVAL), &mut suspicion).map_err(failed)? {
+        let has_event = monitors.wait(timeout.min(UPGRADE_INTERVAL), &mut suspicion).map_err(failed)?;
+        if daemons.check(&mut suspicion) || has_event {
             schedule.note_event();
         }
         if let Ok(binary) = upgrades.try_recv() {
@@ -70,7 +74,10 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
 
         let start = Instant::now();
         match (Round { runtime: runtime.batched(), network, suspicion, failures: &mut failures }).run() {
-            Ok(true) => schedule.not_before = start + PAUSE_AFTER_REPAIR,
+            Ok(true) => {
+                schedule.not_before = start + PAUSE_AFTER_REPAIR;
+                daemons.note_repair();
+            }
             Ok(false) => {}
             Err(error) => {
                 log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));

@@ -22,6 +22,7 @@ pub(super) fn question(lab: &Lab, host: usize) -> Check {
         vni: 7,
         definition,
         local: lab.hosts[host].address.ip(),
+        local_source: None,
         host_subnets: vec![],
         host_prefixes: BTreeMap::from([(subnet, 26)]),
         requested: BTreeSet::new(),
@@ -264,6 +265,7 @@ async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
         host_prefixes: [("10.7.0.0/16".parse().unwrap(), 26)].into(),
         encrypted: true,
         ingress: true,
+        creator: Some(agent_protocol::Creator::Docker),
     };
     lab.agent(0).define_network(network.clone());
     lab.run(SECOND).await;

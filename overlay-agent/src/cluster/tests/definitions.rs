@@ -92,6 +92,7 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
             vni,
             definition,
             local,
+            local_source: None,
             host_subnets: vec![part],
             host_prefixes,
             requested,

@@ -4,6 +4,7 @@
 //!
 //! The tests in `own` are about features that the reference plugins do not have. All others also pass with them.
 
+mod cluster;
 mod compose;
 mod containerd;
 mod crio;

@@ -11,7 +11,8 @@ fn the_first_ipv6_connection_does_not_wait_for_duplicate_address_detection() {
     let host = Host::new();
     let (_one, _) = host.attach(&nat_network(), "one");
     assert_eq!(host.sysctl("net/ipv6/conf/br-web/accept_dad"), "0");
-    assert_eq!(host.run("ip -6 -o address show dev br-web tentative"), "");
+    // The link-local address is tentative until a worker of the kernel has run, also without detection.
+    assert_eq!(host.run("ip -6 -o address show dev br-web scope global tentative"), "");
 }
 
 /// If plugins run in a container, its /proc/sys is often read-only.

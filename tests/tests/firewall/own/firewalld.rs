@@ -99,15 +99,13 @@ fn firewalld_zone_and_ingress_policy_work() {
     }
     assert_no_rules(host, &web, &addresses(&first));
     assert_eq!(firewalld.sources("home").split(' ').count(), 2);
-    // firewalld refuses an address that is in another zone.
+    // A subnet stays in the zone that the administrator has chosen.
     host.run("firewall-cmd --zone=drop --add-source=10.13.0.0/24 --quiet");
     let other = Network::new("other", 13);
-    let three = host.sandbox("three");
-    let result = host.add(&other.bridge, &three).succeeds();
-    let failure = host.add(&other.firewall.clone().prev_result(&result), &three).fails();
-    failure.assert_contains(&["failed to add the address 10.13.0.0/24 to trusted zone", "ZONE_CONFLICT"]);
-    assert!(!firewalld.sources("trusted").contains("10.13"), "{}", firewalld.sources("trusted"));
+    let (three, _) = other.attach(host, "three");
+    assert!(!firewalld.sources("trusted").contains("10.13."), "{}", firewalld.sources("trusted"));
     other.del_without_prev_result(host, &three);
+    assert_eq!(firewalld.sources("drop"), "10.13.0.0/24");
     db.del_without_prev_result(host, &two);
     assert_eq!(firewalld.sources("home"), "");
 }

@@ -58,7 +58,8 @@ fn the_first_ipv6_connection_does_not_wait_for_duplicate_address_detection() {
     let (_one, result) = host.attach(&network(), "one");
     let link = &result.interfaces()[0];
     assert_eq!(host.sysctl(&format!("net/ipv6/conf/{link}/accept_dad")), "0");
-    assert_eq!(host.run(&format!("ip -6 -o address show dev {link} tentative")), "");
+    // The link-local address is tentative until a worker of the kernel has run, also without detection.
+    assert_eq!(host.run(&format!("ip -6 -o address show dev {link} scope global tentative")), "");
 }
 
 #[test]

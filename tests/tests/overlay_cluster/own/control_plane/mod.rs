@@ -1,19 +1,25 @@
 //! Hosts that a control plane tells where containers are: `overlay-agent`, or BGP EVPN with the real FRR.
 
 mod agent;
+mod commands;
 mod containers;
 mod frr;
+mod healing;
 mod host_changes;
 pub(super) mod ingress;
 mod ingress_faults;
 mod ingress_speed;
 mod keys;
+mod members;
 mod names;
 mod parts;
 mod random;
 mod released;
 mod scale;
+mod soak;
 mod state;
+mod status;
+mod tunnel_address;
 
 use std::net::IpAddr;
 use std::panic::resume_unwind;

@@ -1,0 +1,174 @@
+//! `cnm cluster`: the hosts that share overlay networks.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal, Read};
+use std::net::IpAddr;
+use std::path::Path;
+
+use agent_protocol::status::Host;
+use agent_protocol::token::Token;
+use agent_protocol::{CONFIG_FILE, Problem, VXLAN_PORT};
+use cni::{Code, Error};
+use ipnet::IpNet;
+use libcni::runtime::Runtime;
+use networks::agent;
+use networks::membership::{self, Removed, Started};
+use serde_json::json;
+
+use crate::arguments::ClusterCommand;
+use crate::hosts::{agent_state, last_contact, tested_table};
+use crate::output::{Output, Style, escape_control_characters, sort_key};
+
+/// How much of the standard input is read, in bytes.
+const MAX_TOKEN_BYTES: u64 = 64 * 1024;
+
+/// Executes a command of `cnm cluster`.
+pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> Result<Output, Error> {
+    match command {
+        ClusterCommand::Init { address } => init(runtime, address, style),
+        ClusterCommand::Join { token } => join(runtime, &read_token(token)?, style),
+        ClusterCommand::Token => {
+            let token = membership::token()?.to_string();
+            Ok(Output::new(format!("{token}\n"), json!({"token": token})))
+        }
+        ClusterCommand::Ls => list(style),
+        ClusterCommand::Leave => leave(),
+        ClusterCommand::Rm { hosts } => Ok(remove(&hosts)),
+    }
+}
+
+fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
+    let (token, started) = membership::init(runtime, address)?;
+    let mut text = format!("{}\n", style.green(&format!("this host ({}) is the first of a cluster", token.seeds[0])));
+    if let Started::ByUser(program) = &started {
+        text += &start_advice(program);
+    }
+    text += &format!(
+        "Open the UDP ports {VXLAN_PORT} and {} between the hosts. The token contains the key, so keep it secret. On \
+         each other host, run:\n\n  cnm cluster join {token}\n",
+        token.port
+    );
+    Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
+}
+
+fn start_advice(program: &Path) -> String {
+    format!(
+        "{CONFIG_FILE} is written. This host has no systemd, so keep the agent running with:\n\n  {}\n\n",
+        program.display()
+    )
+}
+
+/// The token of the command line, or else of the standard input.
+fn read_token(argument: Option<String>) -> Result<Token, Error> {
+    let mut text = argument.filter(|text| text != "-").unwrap_or_default();
+    if text.is_empty() {
+        let read = if io::stdin().is_terminal() {
+            eprint!("token: ");
+            io::stdin().read_line(&mut text)
+        } else {
+            // A token is ASCII, and what else UTF-16 has is skipped.
+            let mut bytes = Vec::new();
+            let read = io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes);
+            text = bytes.into_iter().filter(|byte| *byte != 0).map(char::from).collect();
+            read
+        };
+        read.map_err(|error| Error::new(Code::Io, format!("cannot read the token: {error}")))?;
+    }
+    text.parse().map_err(|reason| {
+        Error::config(format!("the token is not valid: {reason}"))
+            .with_details("`cnm cluster token` prints it on a host of the cluster")
+    })
+}
+
+fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error> {
+    if let Started::ByUser(program) = membership::join(runtime, token)? {
+        let text = start_advice(&program) + "Then `cnm status` tests the way to the other hosts.\n";
+        return Ok(Output::new(text, json!({"running": false, "hosts": [], "problems": []})));
+    }
+
+    let mut status = membership::wait_for_contact(token)?;
+    for host in &status.hosts {
+        let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
+        if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
+            status.problems.push(Problem {
+                vni: None,
+                host: Some(host.name.clone()),
+                msg: format!("VXLAN packets do not pass between this host and {}", host.name),
+                details: format!(
+                    "open UDP port {} in the firewalls of both hosts and between them",
+                    closed.address.port()
+                ),
+            });
+        }
+    }
+
+    let mut text =
+        format!("{}\n\n{}", style.green("this host is a member of the cluster"), tested_table(&status.hosts, style));
+    status.problems.iter().for_each(|problem| text += &style.problem(&problem.msg, &problem.details));
+    let json = json!({"running": true, "hosts": status.hosts, "problems": status.problems});
+    Ok(Output::new(text, json).with_problems(!status.problems.is_empty()))
+}
+
+fn list(style: Style) -> Result<Output, Error> {
+    let (mut status, _) = agent::status(false)?;
+    status.hosts.sort_by_cached_key(|host| sort_key(&host.name));
+
+    let own = [
+        format!("{} (this host)", status.name.as_deref().unwrap_or_default()),
+        status.address.map(|address| address.ip().to_string()).unwrap_or_default(),
+        "running".to_owned(),
+        String::new(),
+        list_subnets(&status.subnets),
+        status.version.clone().unwrap_or_default(),
+    ];
+    let rows = [own].into_iter().chain(status.hosts.iter().map(host_row));
+    let rows: Vec<_> = rows.map(|row| row.map(|cell| escape_control_characters(cell.trim()))).collect();
+    let text = style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "HOST SUBNETS", "VERSION"], &rows);
+
+    let own = json!({"name": status.name, "address": status.address, "alive": true, "down": false, "self": true,
+        "subnets": status.subnets, "version": status.version});
+    Ok(Output::new(text, [own].into_iter().chain(status.hosts.iter().map(|host| json!(host))).collect()))
+}
+
+fn host_row(host: &Host) -> [String; 6] {
+    [
+        host.name.clone(),
+        host.address.ip().to_string(),
+        agent_state(host).to_owned(),
+        last_contact(host.silence_seconds),
+        list_subnets(&host.subnets),
+        host.version.clone().unwrap_or_default(),
+    ]
+}
+
+fn list_subnets(subnets: &BTreeSet<IpNet>) -> String {
+    subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn leave() -> Result<Output, Error> {
+    let removed = membership::leave()?;
+    let text = match &removed {
+        Some(removed) => describe(removed, "has left the cluster"),
+        None => "the files of overlay-agent are deleted. It did not run, so free this host's subnets on another one: \
+                 cnm cluster rm HOST\n"
+            .to_owned(),
+    };
+    Ok(Output::new(text, json!(removed)))
+}
+
+/// After a failure, it continues with the next host.
+fn remove(hosts: &[String]) -> Output {
+    let (mut removed, mut errors) = (Vec::new(), Vec::new());
+    for host in hosts {
+        match membership::remove(host) {
+            Ok(host) => removed.push(host),
+            Err(error) => errors.push(error),
+        }
+    }
+    Output { text: removed.iter().map(|host| describe(host, "is removed")).collect(), json: json!(removed), errors }
+}
+
+fn describe(Removed { host, subnets }: &Removed, what: &str) -> String {
+    let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
+    format!("{} {what}{free}\n", escape_control_characters(host))
+}

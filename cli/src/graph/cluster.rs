@@ -1,0 +1,64 @@
+//! The hosts of the picture, from the status of `overlay-agent`.
+
+use agent_protocol::status::{self, Status};
+use model::Protocol;
+
+use super::content::{BrokenPath, Container, Host, Network};
+use crate::hosts::round_trip;
+
+/// This host with its `networks`, then the other hosts. `shorten` omits containers of long lists.
+pub(crate) fn hosts(networks: &[Network], status: &Status, shorten: bool) -> Vec<Host> {
+    let own = Host {
+        name: status.name.clone().unwrap_or_else(|| "this host".into()),
+        details: status.address.iter().map(|address| address.ip().to_string()).collect(),
+        networks: networks.to_vec(),
+        ..Host::default()
+    };
+    [own].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, shorten))).collect()
+}
+
+fn other_host(host: &status::Host, drawn: &[Network], status: &Status, shorten: bool) -> Host {
+    let details = vec![host.address.ip().to_string(), round_trip(host)];
+    let mut described = Host { name: host.name.clone(), details, ..Host::default() };
+    let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
+    described.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
+
+    for shared in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
+        let name = &shared.definition.name;
+        if drawn.iter().all(|network| network.name != *name) {
+            continue;
+        }
+
+        let endpoints =
+            shared.endpoints.iter().filter(|located| located.host == host.name && !located.endpoint.is_gateway());
+        let mut network =
+            Network { name: name.clone(), containers: endpoints.map(container).collect(), ..Network::default() };
+        network.sort();
+        if shorten {
+            network.shorten();
+        }
+        described.networks.push(network);
+
+        let reported = problems().filter(|problem| problem.vni == Some(shared.vni)).map(|problem| problem.msg.clone());
+        let reasons = reported.chain(host.down.then(|| format!("down, so it is not in {name}")));
+        described.broken_paths.extend(reasons.map(|problem| BrokenPath { network: name.clone(), problem }));
+    }
+
+    if !host.alive && described.broken_paths.is_empty() {
+        described.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
+    }
+    described
+}
+
+fn container(located: &status::Endpoint) -> Container {
+    let endpoint = &located.endpoint;
+    let mut ports = Vec::new();
+    for port in &endpoint.ports {
+        let protocol =
+            Protocol::of_number(port.protocol).map_or_else(|| port.protocol.to_string(), |known| known.to_string());
+        ports.push(format!("{}→{}/{protocol}", port.port, port.target.port()));
+    }
+    ports.dedup();
+    let addresses = endpoint.addresses.iter().map(ToString::to_string).collect();
+    Container { name: endpoint.short_name().to_owned(), addresses, ports, ..Container::default() }
+}

@@ -1,0 +1,50 @@
+//! Prints the other hosts of the cluster.
+
+use agent_protocol::status::{Host, TestedPort};
+
+use crate::output::{Style, escape_control_characters};
+
+/// The state of a host's agent.
+pub(crate) fn agent_state(host: &Host) -> &'static str {
+    match host {
+        Host { alive: true, .. } => "running",
+        Host { down: true, .. } => "down",
+        Host { .. } => "silent",
+    }
+}
+
+/// `2.1 ms`. Empty if the host has not answered.
+pub(crate) fn round_trip(host: &Host) -> String {
+    host.round_trip_seconds.map(|seconds| format!("{:.1} ms", seconds * 1000.0)).unwrap_or_default()
+}
+
+/// `4.0 s ago`, `7 min ago` or `5 h ago`.
+pub(crate) fn last_contact(seconds: f64) -> String {
+    match seconds {
+        0.0..120.0 => format!("{seconds:.1} s ago"),
+        120.0..7200.0 => format!("{:.0} min ago", seconds / 60.0),
+        _ => format!("{:.0} h ago", seconds / 3600.0),
+    }
+}
+
+/// A table of hosts whose ports were tested.
+pub(crate) fn tested_table(hosts: &[Host], style: Style) -> String {
+    let rows: Vec<_> = hosts.iter().map(tested_row).collect();
+    style.table(["HOST", "ADDRESS", "AGENT", "ROUND TRIP", "VXLAN PORT", "PATH MTU", "VERSION"], &rows)
+}
+
+fn tested_row(host: &Host) -> [String; 7] {
+    let describe = |port: &TestedPort| format!("{} {}", port.address.port(), if port.open { "open" } else { "closed" });
+    let mut ports: Vec<String> = host.ports.iter().map(describe).collect();
+    ports.dedup();
+    let mtu = host.ports.iter().filter_map(|port| port.path_mtu).min();
+    [
+        escape_control_characters(&host.name),
+        host.address.ip().to_string(),
+        agent_state(host).to_owned(),
+        round_trip(host),
+        if ports.is_empty() && host.alive { "not tested".to_owned() } else { ports.join(", ") },
+        mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),
+        host.version.as_deref().map(escape_control_characters).unwrap_or_default(),
+    ]
+}

@@ -1,0 +1,99 @@
+//! The token of `cnm cluster join`: `cnm1,PORT,SEED…,KEY…`. It needs no quotes in a shell.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+/// The first field, with the version of the format.
+const PREFIX: &str = "cnm1";
+/// The last field if the cluster has no key.
+const INSECURE: &str = "insecure";
+/// The length of 32 bytes in base64.
+const KEY_LENGTH: usize = 44;
+
+/// What a host needs to join a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Token {
+    /// The UDP port of the agents.
+    pub port: u16,
+    /// The addresses of some hosts.
+    pub seeds: Vec<IpAddr>,
+    /// The keys in base64. Empty with `insecure = true`.
+    pub keys: Vec<String>,
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX},{}", self.port)?;
+        self.seeds.iter().try_for_each(|seed| write!(f, ",{seed}"))?;
+        // The keys are last, so that a token without its end is not valid.
+        if self.keys.is_empty() { write!(f, ",{INSECURE}") } else { write!(f, ",{}", self.keys.join(",")) }
+    }
+}
+
+impl FromStr for Token {
+    type Err = &'static str;
+
+    /// Ignores the command before the token, quotes, and the line breaks of a terminal. Errors do not repeat the key.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let start = text.find(PREFIX).ok_or("it does not begin with cnm1")?;
+        let text: String = text[start..].chars().filter(|c| c.is_ascii_graphic() && !"'\"`\\".contains(*c)).collect();
+        let mut fields = text.split(',').skip(1).peekable();
+
+        let port = fields.next().and_then(|port| port.parse().ok()).ok_or("its port is missing")?;
+        let mut seeds = Vec::new();
+        while let Some(seed) = fields.peek().and_then(|seed| seed.parse().ok()) {
+            seeds.push(seed);
+            fields.next();
+        }
+        if seeds.is_empty() {
+            return Err("it has no address of a host");
+        }
+
+        let keys: Vec<String> = fields.map(str::to_owned).collect();
+        if keys == [INSECURE] {
+            return Ok(Self { port, seeds, keys: Vec::new() });
+        }
+        if keys.is_empty() || !keys.iter().all(|key| is_key(key)) {
+            return Err("its end is missing or damaged");
+        }
+        Ok(Self { port, seeds, keys })
+    }
+}
+
+fn is_key(text: &str) -> bool {
+    let is_base64 = |digits: &str| digits.chars().all(|c| c.is_ascii_alphanumeric() || "+/".contains(c));
+    text.len() == KEY_LENGTH && text.strip_suffix('=').is_some_and(is_base64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> Token {
+        let seeds = ["192.0.2.1", "2001:db8::1"].map(|seed| seed.parse().unwrap()).into();
+        Token { port: 4794, seeds, keys: vec!["dGVzdCB0ZXN0IHRlc3QgdGVzdCB0ZXN0IHRlc3Qg+/U=".into()] }
+    }
+
+    #[test]
+    fn a_token_is_read_as_people_paste_it() {
+        let text = token().to_string();
+        let (first, second) = text.split_at(40);
+        for pasted in
+            [format!("  cnm cluster join {text}\r\n"), format!("'{first}\n{second}'"), format!("“{text}”\u{a0}")]
+        {
+            assert_eq!(pasted.parse(), Ok(token()), "{pasted}");
+        }
+
+        let insecure = Token { keys: Vec::new(), ..token() };
+        assert_eq!(insecure.to_string().parse(), Ok(insecure));
+    }
+
+    #[test]
+    fn no_beginning_of_a_token_is_valid() {
+        let text = token().to_string();
+        for length in 0..text.len() {
+            text[..length].parse::<Token>().unwrap_err();
+        }
+    }
+}

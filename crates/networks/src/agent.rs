@@ -1,0 +1,119 @@
+//! Asks `overlay-agent` on this host, and finds out why it does not answer.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use agent_protocol::status::Status;
+use agent_protocol::{CONFIG_FILE, Problem, Request};
+use cni::{Code, Error};
+use model::FIREWALL_LAYOUT;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use system::daemon::has_systemd;
+use system::process::{self, Call};
+use system::programs;
+
+/// The name of the binary, and of its systemd unit.
+pub const PROGRAM: &str = "overlay-agent";
+
+/// Sends a request, and returns the response.
+///
+/// # Errors
+/// Code 50 if the agent does not answer, code 7 if it refuses the request.
+pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
+    let response = plugin::ask_overlay_agent(&json!(request).to_string())
+        .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
+    let response: Value = serde_json::from_str(&response).map_err(invalid)?;
+    match serde_json::from_value::<Problem>(response["error"].clone()) {
+        Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
+        Err(_) => serde_json::from_value(response).map_err(invalid),
+    }
+}
+
+/// Like [`ask`], for commands that need the agent. If it does not answer, the error says why.
+///
+/// # Errors
+/// Those of [`ask`].
+pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
+    ask(request).map_err(|error| if error.code == Code::NotAvailable { error.with_details(diagnose()) } else { error })
+}
+
+/// The agent's status, and its JSON. `examine` tests the ports of all hosts, if the agent can do that.
+///
+/// # Errors
+/// Those of [`require`].
+pub fn status(examine: bool) -> Result<(Status, Value), Error> {
+    let examined = examine.then(|| ask(&Request::Examine {}).ok()).flatten();
+    let mut json: Value = examined.map_or_else(|| require(&Request::Status {}), Ok)?;
+
+    // The agent of 1d1cf5d does not report its layout.
+    if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
+        && let Some(problems) = json["problems"].as_array_mut()
+    {
+        problems.push(json!({
+            "vni": null,
+            "host": null,
+            "msg": "overlay-agent is still running in the version before the upgrade",
+            "details": "restart it with: systemctl restart overlay-agent; containers stay connected",
+        }));
+    }
+    Ok((serde_json::from_value(json.clone()).map_err(invalid)?, json))
+}
+
+fn invalid(error: serde_json::Error) -> Error {
+    Error::new(Code::Decoding, format!("the answer of overlay-agent is invalid: {error}"))
+        .with_details("install the same version of overlay-agent and cnm")
+}
+
+/// Why the agent does not run, and how to start it.
+pub(crate) fn diagnose() -> String {
+    let start = "start it with: systemctl start overlay-agent";
+    if !Path::new(CONFIG_FILE).exists() {
+        return format!(
+            "this host has no {CONFIG_FILE}: run `cnm cluster init`, or `cnm cluster join TOKEN`. If the agent has \
+             another file, {start}"
+        );
+    }
+    if let Err(error) = run(&["--check"]) {
+        return format!("{error}; correct it, check it with `overlay-agent --check`, and {start}");
+    }
+    match failure_in_journal("overlay-agent.service") {
+        Some(reason) => format!("it has failed: {reason}; see `journalctl -u overlay-agent`, and {start}"),
+        None if has_systemd() => start.to_owned(),
+        None => format!("start it with: {}", find_program().unwrap_or_else(|_| PROGRAM.into()).display()),
+    }
+}
+
+/// The last line that a service has logged, if it has failed.
+pub(crate) fn failure_in_journal(unit: &str) -> Option<String> {
+    let result = has_systemd().then(|| programs::systemctl(&["show", "--property=Result", "--value", unit]).ok())??;
+    if matches!(result.trim(), "" | "success") {
+        return None;
+    }
+
+    // Without this match, the last lines would be those of systemd.
+    let arguments = ["--lines=1", "--output=cat", "--quiet", &format!("_SYSTEMD_UNIT={unit}")];
+    let line = programs::find("journalctl", "systemd").and_then(|program| programs::run(&program, &arguments, ""));
+    Some(line.ok().filter(|line| !line.trim().is_empty()).unwrap_or(result).trim().to_owned())
+}
+
+/// The binary: beside `cnm`, or in `PATH`.
+pub(crate) fn find_program() -> Result<PathBuf, Error> {
+    let beside = env::current_exe().map(|path| path.with_file_name(PROGRAM)).ok().filter(|path| path.is_file());
+    Ok(beside.map_or_else(|| programs::find(PROGRAM, "cnm"), Ok)?)
+}
+
+/// Runs the binary for a short job, and returns its output. The error is what it has logged.
+pub(crate) fn run(arguments: &[&str]) -> Result<String, Error> {
+    let program = find_program()?;
+    let output = process::run(&Call { arguments, ..Call::new(&program) })
+        .map_err(|error| Error::new(Code::Io, format!("cannot run {}: {error}", program.display())))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+
+    // An error of the TOML parser repeats a line of the file, which may be the key.
+    let log = String::from_utf8_lossy(&output.stderr);
+    let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty() && !line.contains(" |")).collect();
+    Err(Error::config(lines.join(": ")))
+}

@@ -1,0 +1,34 @@
+//! The built-in network `bridge`, whose subnet the host may need for something else.
+
+use cni::Error;
+use libcni::configuration::NetworkConfig;
+
+use crate::subnets::{find_overlap, of_host};
+
+/// Its name.
+pub(crate) const NAME: &str = "bridge";
+/// Its link.
+const LINK: &str = "cnm0";
+
+/// Whether a network is the built-in `bridge`. `cnm network create --subnet` replaces it.
+pub(crate) fn is_replaceable(network: &NetworkConfig) -> bool {
+    network.name == NAME && network.is_built_in()
+}
+
+/// Replaces the advice of a plugin's error if the built-in `bridge` overlaps a subnet of the host: it has no file that
+/// could be edited.
+pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
+    if !is_replaceable(network) {
+        return error;
+    }
+    let mut used = of_host().unwrap_or_default();
+    used.retain(|subnet| !subnet.user.ends_with(&format!(" {LINK}")));
+    match network.ip_subnets().iter().find_map(|subnet| find_overlap(&used, subnet)) {
+        Some(other) => error.with_details(format!(
+            "the built-in network {NAME} overlaps the {}; give it another subnet: cnm network create --subnet \
+             172.29.0.0/16 {NAME}",
+            other.user
+        )),
+        None => error,
+    }
+}

@@ -1,0 +1,235 @@
+//! `cnm cluster`: writes the configuration of `overlay-agent`, starts it, and takes hosts out of the cluster.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use agent_protocol::status::Status;
+use agent_protocol::token::Token;
+use agent_protocol::{AGENT_PORT, CONFIG_FILE, Request};
+use cni::{Code, Error};
+use ipnet::IpNet;
+use libcni::runtime::Runtime;
+use model::{OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, OVERLAY_AGENT_SOCKET};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use system::daemon::has_systemd;
+use system::file::{self, Access, Durability};
+use system::programs::{self, systemctl};
+use system::running::Signal;
+
+use crate::daemon_socket::Listener;
+use crate::{agent, cluster, store};
+
+/// How long the agent may need to start, and to get a response of another host.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause between two requests meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How many hosts a token names.
+const TOKEN_SEEDS: usize = 3;
+
+/// Whether the agent runs after [`init`] or [`join`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Started {
+    /// It answers.
+    Running,
+    /// The host has no systemd, so the user must run this binary.
+    ByUser(PathBuf),
+}
+
+/// A host that is not in the cluster any more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removed {
+    /// Its name.
+    pub host: String,
+    /// Its host subnets, which are free.
+    pub subnets: BTreeSet<IpNet>,
+}
+
+/// Makes this host the first one of a new cluster. `address` is where the others reach it.
+///
+/// # Errors
+/// If the host is in a cluster already, or the agent does not start.
+pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Started), Error> {
+    if Path::new(CONFIG_FILE).exists() || is_agent_running() {
+        return Err(already_member("`cnm cluster token` prints the token for other hosts"));
+    }
+    if let Some(address) = address
+        && !linux::is_own_address(address)?
+    {
+        return Err(Error::config(format!("--address: this host does not have the address {address}"))
+            .with_details("`ip address show` lists all"));
+    }
+
+    // The agent uses the address from which it reaches its first seed.
+    let seeds = address.into_iter().collect();
+    write_configuration(&Token { port: AGENT_PORT, seeds, keys: vec![agent::run(&["--new-key"])?] })?;
+    let token = token().map_err(|_| {
+        // Ignore errors: the first one is more useful.
+        let _ = fs::remove_file(CONFIG_FILE);
+        Error::config("this host has no default route, so the address by which others reach it is unknown")
+            .with_details("name it: cnm cluster init --address ADDRESS")
+    })?;
+    Ok((token, start(runtime)?))
+}
+
+/// Makes this host a member of the cluster of a token. It is no error if it is one already.
+///
+/// # Errors
+/// If the host is in another cluster, or the agent does not start.
+pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
+    if Path::new(CONFIG_FILE).exists() {
+        let own = self::token()?;
+        if own.keys != token.keys && !own.keys.iter().any(|key| token.keys.contains(key)) {
+            return Err(already_member("it has another key than the token"));
+        }
+    } else if is_agent_running() {
+        return Err(already_member("overlay-agent runs with another file"));
+    } else {
+        write_configuration(token)?;
+    }
+    start(runtime)
+}
+
+/// Waits until another host has answered. Returns the status after a test of the ports.
+///
+/// # Errors
+/// If none answers.
+pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
+    let has_contact = |status: &Status| status.hosts.iter().any(|host| host.alive);
+    if wait_for_status(has_contact)?.is_some() {
+        return Ok(agent::status(true)?.0);
+    }
+
+    let seeds: Vec<String> = token.seeds.iter().map(ToString::to_string).collect();
+    let problems = agent::status(false)?.0.problems.into_iter().map(|problem| format!("; {}", problem.msg));
+    Err(Error::new(Code::TryAgain, format!("no response from {}{}", seeds.join(", "), problems.collect::<String>()))
+        .with_details(format!(
+            "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
+             directions. The agent keeps trying; `cnm cluster leave` stops it",
+            token.port
+        )))
+}
+
+/// The token for other hosts. It names this host, and some others whose agents run.
+///
+/// # Errors
+/// If the agent's configuration is missing or not valid.
+pub fn token() -> Result<Token, Error> {
+    let token = agent::run(&["--token"])?.parse();
+    let mut token: Token =
+        token.map_err(|reason| Error::internal(format!("overlay-agent's token is not valid: {reason}")))?;
+
+    let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
+    // A host behind NAT is known by its IPv6 address in the WireGuard tunnels.
+    let is_ipv4 = token.seeds[0].is_ipv4();
+    let others = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
+    token.seeds.extend(others.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
+    Ok(token)
+}
+
+/// Takes this host out of its cluster, ends the agent, and deletes its files. Returns `None` if the agent did not run,
+/// so that the other hosts do not know it.
+///
+/// # Errors
+/// If the host is in no cluster, or has containers in an overlay.
+pub fn leave() -> Result<Option<Removed>, Error> {
+    let listener = Listener::at(Path::new(OVERLAY_AGENT_SOCKET));
+    let removed = match listener {
+        Listener::Running(_) => Some(agent::require(&Request::Leave {})?),
+        _ if Path::new(CONFIG_FILE).exists() => None,
+        _ => return Err(Error::config("this host is in no cluster")),
+    };
+
+    if has_systemd() {
+        // Fails if the unit is not installed.
+        let _ = systemctl(&["disable", "--now", agent::PROGRAM]);
+    }
+    if let Listener::Running(Some(process)) = listener {
+        process
+            .end(Signal::SIGTERM)
+            .map_err(|error| Error::new(Code::Io, format!("cannot end overlay-agent: {error}")))?;
+    }
+
+    let failed = |path: &str, error| Error::new(Code::Io, format!("cannot delete {path}: {error}"));
+    for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER].into_iter().filter(|path| Path::new(path).exists())
+    {
+        fs::remove_dir_all(directory).map_err(|error| failed(directory, error))?;
+    }
+    file::remove(Path::new(CONFIG_FILE)).map_err(|error| failed(CONFIG_FILE, error))?;
+    Ok(removed)
+}
+
+/// Removes another host, whose agent does not run.
+///
+/// # Errors
+/// If there is no such host, or its agent runs.
+pub fn remove(host: &str) -> Result<Removed, Error> {
+    agent::require(&Request::Remove { host: host.to_owned() })
+}
+
+fn already_member(reason: &str) -> Error {
+    let msg = format!("this host is in a cluster already, or has an unfinished {CONFIG_FILE}");
+    Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` takes it out, and deletes the file"))
+}
+
+fn is_agent_running() -> bool {
+    matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
+}
+
+fn write_configuration(Token { port, seeds, keys }: &Token) -> Result<(), Error> {
+    // JSON's strings and lists are valid in TOML.
+    let mut text =
+        format!("# Addresses of some hosts. Each host learns all others from them.\nseeds = {}\n\n", json!(seeds));
+    text.push_str(&match keys.as_slice() {
+        [] => "insecure = true\n".to_owned(),
+        [key] => format!("# Encrypts the messages between the hosts.\nkey = {}\n", json!(key)),
+        _ => format!("# The first key encrypts the messages between the hosts.\nkey = {}\n", json!(keys)),
+    });
+    if *port != AGENT_PORT {
+        text.push_str(&format!("\nport = {port}\n"));
+    }
+
+    let path = Path::new(CONFIG_FILE);
+    file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Private, Durability::Synced)
+        .map_err(|error| Error::new(Code::Io, format!("cannot write {CONFIG_FILE}: {error}")))
+}
+
+/// Starts the agent, and advertises the overlays that this host has already.
+fn start(runtime: &Runtime) -> Result<Started, Error> {
+    if has_systemd() {
+        systemctl(&["enable", "--now", agent::PROGRAM]).map_err(|error| {
+            Error::from(error)
+                .with_details("`cnm install` installs the unit; then run: systemctl enable --now overlay-agent")
+        })?;
+        if programs::find("dockerd", "docker.io").is_ok()
+            && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
+        {
+            eprintln!("warning: Docker cannot use overlays: {error}");
+        }
+    } else if !is_agent_running() {
+        return Ok(Started::ByUser(agent::find_program()?));
+    }
+
+    wait_for_status(|_| true)?;
+    store::networks(runtime)?.iter().for_each(cluster::define);
+    Ok(Started::Running)
+}
+
+/// Waits until the agent's status is as wanted. `None` after the timeout.
+///
+/// # Errors
+/// If the agent does not answer then.
+fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<Option<Status>, Error> {
+    let start = Instant::now();
+    while start.elapsed() < CONTACT_TIMEOUT {
+        if let Some(status) = agent::ask(&Request::Status {}).ok().filter(&is_wanted) {
+            return Ok(Some(status));
+        }
+        #[expect(clippy::disallowed_methods, reason = "the agent reports no events")]
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(Some(agent::status(false)?.0).filter(is_wanted))
+}

@@ -1,0 +1,96 @@
+//! The overlays that only other hosts have. They are listed here, too, and get a file with their first container.
+
+use agent_protocol::{Creator, Request, SharedNetwork};
+use cni::Error;
+use libcni::configuration::{NetworkConfig, find_network};
+use libcni::runtime::Runtime;
+use serde::Deserialize;
+
+use crate::create::{CreateOptions, create};
+use crate::new_network::{Driver, NewNetwork};
+use crate::{agent, cluster, store};
+
+#[derive(Deserialize)]
+struct Response {
+    networks: Vec<SharedNetwork>,
+}
+
+/// The overlays of other hosts that are not among the `local` networks. None without root, or without the agent.
+pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
+    let shared = agent::ask::<Response>(&Request::Networks {}).map(|response| response.networks).unwrap_or_default();
+    let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
+    let describe = |network: &SharedNetwork| {
+        let conflist = cluster::to_new_network(network).conflist().ok()?;
+        NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir).ok()
+    };
+    missing.filter_map(describe).collect()
+}
+
+/// The overlay of other hosts with this name or id, if this host has no such network.
+pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
+    let local = store::read_networks(runtime).ok()?.networks;
+    if find_network(&local, argument).is_some() {
+        return None;
+    }
+    find_network(&list(runtime, &local), argument).cloned()
+}
+
+/// Whether a network is one of [`list`].
+pub fn is_of_other_hosts(network: &NetworkConfig) -> bool {
+    network.is_built_in() && network.plugins[0].kind == Driver::Overlay.plugin()
+}
+
+/// The description of an overlay of other hosts, for `cnm network create`.
+///
+/// # Errors
+/// If it needs another command. The error names it: a network of `cnm` would take the name from the engine.
+pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
+    let missing = Error::config(format!("network {name} exists only on other hosts"));
+    let Some(network) = cluster::find(name) else { return Err(missing.with_details("try again")) };
+    let subnets: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
+    let advice = match network.creator {
+        Some(Creator::Cnm(_)) => return Ok(cluster::to_new_network(&network)),
+        Some(Creator::Podman) => {
+            format!("it belongs to podman; run here, too: podman network create -d overlay {name}")
+        }
+        Some(Creator::Docker) => format!(
+            "it belongs to Docker; run here, too: docker network create -d cnm-overlay --ipam-driver cnm-overlay{subnets} \
+             {name}"
+        ),
+        None => "create it here in the same way as there: by the same command, or with the same file".to_owned(),
+    };
+    Err(missing.with_details(advice))
+}
+
+/// Creates a network on this host if only other hosts have it.
+///
+/// # Errors
+/// If it belongs to an engine, or cannot be created here.
+pub(crate) fn adopt(runtime: &Runtime, argument: &str) -> Result<(), Error> {
+    let Some(network) = find(runtime, argument) else { return Ok(()) };
+    let new = describe(&network.name)?;
+    let flags = CreateOptions {
+        name: new.name,
+        driver: Driver::Overlay,
+        subnet: new.subnets.iter().map(|new| new.subnet).collect(),
+        gateway: Vec::new(),
+        ip_range: Vec::new(),
+        aux_address: Vec::new(),
+        ipv4: Some(new.subnets.iter().any(|new| new.subnet.addr().is_ipv4())),
+        ipv6: Some(new.subnets.iter().any(|new| new.subnet.addr().is_ipv6())),
+        internal: new.internal,
+        label: new.labels.into_iter().collect(),
+        opt: new.options.into_iter().collect(),
+        route: Vec::new(),
+        interface_name: None,
+        disable_dns: !new.dns,
+        dns: new.dns_servers,
+        // Another container may be connected at the same time.
+        ignore: true,
+        ipam_driver: "default".into(),
+        ipam_opt: Vec::new(),
+        scope: None,
+    };
+    let created = create(runtime, &flags).map(drop);
+    created.map_err(|error| error.context(format!("cannot create the network {} of other hosts here", network.name)))
+}

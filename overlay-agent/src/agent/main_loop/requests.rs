@@ -1,0 +1,114 @@
+//! Answers the requests of the plugin and of `cnm`.
+
+use std::time::Duration;
+
+use agent_protocol::status::Status;
+use agent_protocol::{Check, Request, Response};
+use model::FIREWALL_LAYOUT;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::Agent;
+use crate::cluster::Admission;
+use crate::problem::local_problem;
+use crate::socket::PendingRequest;
+use crate::{examine, status};
+
+/// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
+const LEAVE_TIME: Duration = Duration::from_millis(1500);
+
+impl Agent<'_> {
+    /// Tries again to answer the requests that wait for other hosts.
+    pub(super) async fn respond_to_waiting(&mut self) {
+        for (request, since) in std::mem::take(&mut self.process.waiting) {
+            self.respond(request, since).await;
+        }
+    }
+
+    /// Answers a request that has arrived at a time, or keeps it until other hosts have answered.
+    pub(super) async fn respond(&mut self, pending: PendingRequest, since: Instant) {
+        let members = self.cluster.members();
+        let response = match &pending.request {
+            Request::Check(check) => match self.admit(check, since).await {
+                Admission::Pending => return self.process.waiting.push((pending, since)),
+                Admission::Refused(error) => Response::Refused { error },
+                Admission::Accepted(host_subnets) => {
+                    Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets }
+                }
+            },
+            Request::Find { name } => Response::Network { network: members.find_network(name) },
+            Request::Networks {} => Response::Networks { networks: members.list_networks() },
+            Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
+            Request::Define(network) => {
+                self.cluster.define_network(network.clone());
+                Response::Network { network: Some(network.clone()) }
+            }
+            Request::Remove { host } => match self.cluster.remove_host(host) {
+                Ok((host, subnets)) => {
+                    self.state.save_hosts(&self.cluster);
+                    Response::Removed { host, subnets }
+                }
+                Err(error) => Response::Refused { error },
+            },
+            Request::Leave {} => return self.leave(pending),
+            Request::Status {} | Request::Examine {} => return self.report(pending),
+        };
+        pending.respond(response);
+    }
+
+    /// Responds with the status, from another task: waiting for other hosts here would stop the agent's other work.
+    fn report(&self, pending: PendingRequest) {
+        let (members, local) = (self.cluster.members(), &self.dataplane.local);
+        let mut status: Status = status::collect(members, &self.process.config.name, local, self.problems());
+        let plan = (pending.request == Request::Examine {}).then(|| examine::Plan::new(members, local));
+
+        tokio::spawn(async move {
+            let tested = plan.map(|plan| tokio::spawn(plan.run()));
+            status::measure_round_trips(&mut status.hosts).await;
+            if let Some(tested) = tested {
+                tested.await.into_iter().for_each(|results| results.add_to(&mut status));
+            }
+            pending.respond(Response::Status(status));
+        });
+    }
+
+    /// Leaves the cluster, and responds when the other hosts know it.
+    fn leave(&mut self, pending: PendingRequest) {
+        let names: Vec<&str> = self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
+        if !names.is_empty() {
+            let msg = format!("this host still uses its host subnets in {}", names.join(", "));
+            let advice =
+                "stop the containers of these networks first. Remove a network with `ingress`, which needs none";
+            return pending.respond(Response::Refused { error: local_problem(msg, advice) });
+        }
+
+        let (host, subnets) = (self.process.config.name.clone(), self.cluster.leave());
+        self.state.save_claims(&self.cluster);
+        tokio::spawn(async move {
+            tokio::time::sleep(LEAVE_TIME).await;
+            pending.respond(Response::Removed { host, subnets });
+        });
+    }
+
+    /// Decides whether a container may be connected, and prepares this host for it.
+    async fn admit(&mut self, check: &Check, since: Instant) -> Admission {
+        if let Some(problem) = self.encryption.refuse(check, &self.process.config.name) {
+            return Admission::Refused(problem);
+        }
+
+        let admission = self.cluster.admit(check, since.elapsed()).await;
+        if let Admission::Accepted(host_subnets) = &admission {
+            // The next ADD may come when the agent does not run.
+            self.state.save_claims(&self.cluster);
+            self.state.save_admission(check, host_subnets.as_ref());
+
+            // The container's ports are published next.
+            if check.ingress
+                && let Err(error) = self.dataplane.ingress.watch()
+            {
+                warn!("{error}");
+            }
+        }
+        admission
+    }
+}

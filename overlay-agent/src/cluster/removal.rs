@@ -1,0 +1,75 @@
+//! Takes a host out of the cluster, so that its host subnets are free at once.
+//!
+//! A removed host stays among the known ones, without claims and with a later time than its last heartbeat. So it
+//! replaces what other hosts remember of it, also in agents that know nothing of removals.
+
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+
+use super::Cluster;
+use super::records::KnownHost;
+use crate::clock::unix_time;
+use crate::problem::{Problem, host_problem, local_problem};
+
+impl Cluster {
+    /// Removes the host with a name or an address. Returns its name and its host subnets.
+    ///
+    /// # Errors
+    /// If there is no such host, or its agent runs.
+    pub(crate) fn remove_host(&mut self, wanted: &str) -> Result<(String, BTreeSet<IpNet>), Problem> {
+        let Self { members, schedule, .. } = self;
+        let wanted = wanted.trim();
+        let is_named = |host: &&KnownHost| {
+            let (name, address) = (&host.name, host.address);
+            let names =
+                [name.clone(), address.to_string(), address.ip().to_string(), format!("{name} ({})", address.ip())];
+            names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
+        };
+        let is_running = |host: &&KnownHost| {
+            let member = members.replicas.get(host.address).filter(|member| member.record.id == host.id);
+            member.is_some_and(|member| members.is_alive(member))
+        };
+        // A new host may have the name or the address of the one that it replaces.
+        let (running, down): (Vec<&KnownHost>, Vec<_>) = members.known.iter().filter(is_named).partition(is_running);
+        let down: Vec<KnownHost> = down.into_iter().cloned().collect();
+
+        let Some(name) = down.first().map(|host| host.name.clone()) else {
+            return Err(if !running.is_empty() || members.this.record.name.eq_ignore_ascii_case(wanted) {
+                host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
+            } else {
+                local_problem(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all")
+            });
+        };
+        if members.is_starting() {
+            let msg = "overlay-agent was started a moment ago, and does not know yet which hosts are down";
+            return Err(local_problem(msg, "try again in a few seconds"));
+        }
+
+        let subnets = down.iter().flat_map(KnownHost::subnets).collect();
+        down.into_iter().for_each(|host| members.known.remove(host));
+        schedule.remembered = None;
+        schedule.request_write();
+        Ok((name, subnets))
+    }
+
+    /// Releases all host subnets of this host, and advertises that it leaves. Returns them.
+    pub(crate) fn leave(&mut self) -> BTreeSet<IpNet> {
+        self.members.this.record.has_left = true;
+        self.claims.networks.clear();
+        self.schedule.request_write();
+        self.members.own_subnets()
+    }
+
+    /// Gives up the rank of this host's claims if it was removed while it was down.
+    pub(super) fn accept_own_removal(&mut self) {
+        let advertised = self.members.others().flat_map(|host| &host.absent);
+        let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
+        let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
+
+        // The claims of others are dated between the removal and now.
+        if self.own_removal.replace(removed) != Some(removed) && self.claims.demote(removed.max(unix_time())) {
+            self.schedule.request_write();
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Gives an overlay another tunnel address while the host does not have its own, for example after a new DHCP lease.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use agent_protocol::LocalSource;
+use ipnet::IpNet;
+use model::{Kernel as _, KernelError, Link, Netns, Vxlan};
+use tracing::{info, warn};
+
+use super::overlay::control_plane_overlay;
+use super::{OverlayTables, refused};
+use crate::host::is_tunnel_address;
+use crate::networks::Vni;
+
+/// The tunnel addresses that this process has replaced.
+#[derive(Debug, Default)]
+pub(crate) struct TunnelAddresses {
+    /// The first address of each VXLAN device, by its index. The device gets it back when the host does.
+    originals: BTreeMap<u32, IpAddr>,
+}
+
+impl TunnelAddresses {
+    /// Replaces lost tunnel addresses: by another one of the interface to which the device is bound, or else by
+    /// `host_address`. An address that the configuration has fixed stays.
+    ///
+    /// # Errors
+    /// If the kernel does not list its links or addresses.
+    pub(crate) fn update(
+        &mut self,
+        kernel: &mut OverlayTables,
+        host_address: IpAddr,
+        source: impl Fn(Vni) -> Option<LocalSource>,
+    ) -> Result<(), KernelError> {
+        let links = kernel.linux.links(Netns::Host, 0)?;
+        let mut overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
+        overlays.retain(|(_, vxlan)| source(vxlan.vni) != Some(LocalSource::Fixed));
+        self.originals.retain(|index, original| {
+            overlays.iter().any(|(device, vxlan)| device.index == *index && vxlan.local != *original)
+        });
+        if overlays.is_empty() {
+            return Ok(());
+        }
+
+        let addresses = kernel.linux.all_addresses(Netns::Host)?;
+        let mut batch = kernel.socket.batch();
+        for (device, vxlan) in overlays {
+            let original = self.originals.get(&device.index).copied();
+            let chosen = choose(&vxlan, original, host_address, &addresses);
+            if let Some(address) = chosen.filter(|address| *address != vxlan.local) {
+                info!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local);
+                self.originals.entry(device.index).or_insert(vxlan.local);
+                linux::set_tunnel_address(&mut batch, device.index, address);
+            }
+        }
+
+        if batch.count() > 0 {
+            let answers = kernel.socket.exchange(&batch, |_| {});
+            let answers = answers.map_err(|error| KernelError::io("change tunnel addresses", &error))?;
+            for refusal in answers.into_iter().filter_map(Result::err) {
+                warn!("{}", refused("change a tunnel address", refusal));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The first of the `original`, the current, and any other address that the device can use. `None` if there is none.
+fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
+    let is_present = |address: &IpAddr| addresses.iter().any(|(_, net)| net.addr() == *address);
+    let of_interface = addresses.iter().filter(|(link, _)| *link == vxlan.underlay).map(|(_, net)| net.addr());
+    let mut replacements = of_interface.chain((vxlan.underlay == 0).then_some(host_address)).filter(is_present);
+
+    original.into_iter().chain([vxlan.local]).find(is_present).or_else(|| {
+        replacements.find(|address| {
+            let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+            // With the address of the host, the packets of an encrypted network would be sent in clear text.
+            let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
+            address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PUBLIC: &str = "198.51.100.2";
+    const PRIVATE: &str = "192.0.2.2";
+
+    fn chosen(local: &str, underlay: u32, original: Option<&str>, addresses: &[(u32, &str)]) -> Option<String> {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let vxlan = Vxlan { vni: 94, port: 4789, local: ip(local), group: None, underlay, learning: false };
+        let addresses: Vec<_> = addresses.iter().map(|(link, address)| (*link, ip(address).into())).collect();
+        choose(&vxlan, original.map(ip), ip(PUBLIC), &addresses).map(|address| address.to_string())
+    }
+
+    #[test]
+    fn a_bound_device_gets_only_addresses_of_its_interface() {
+        assert_eq!(chosen(PRIVATE, 3, None, &[(2, PUBLIC)]), None);
+        assert_eq!(chosen(PRIVATE, 3, None, &[(2, PUBLIC), (3, "192.0.2.7")]).unwrap(), "192.0.2.7");
+        assert_eq!(chosen("2001:db8::2", 3, None, &[(3, "fe80::2")]), None);
+    }
+
+    #[test]
+    fn another_device_follows_the_host_and_returns_to_its_first_address() {
+        assert_eq!(chosen(PRIVATE, 0, None, &[(2, PUBLIC), (3, PRIVATE)]).unwrap(), PRIVATE);
+        assert_eq!(chosen(PRIVATE, 0, None, &[(2, PUBLIC)]).unwrap(), PUBLIC);
+        assert_eq!(chosen(PUBLIC, 0, Some(PRIVATE), &[(2, PUBLIC), (3, PRIVATE)]).unwrap(), PRIVATE);
+    }
+}

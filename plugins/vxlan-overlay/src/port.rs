@@ -1,0 +1,49 @@
+//! Checks that no other VXLAN device or program has the UDP port of an overlay.
+
+use std::path::Path;
+
+use cni::{Code, Error, Request};
+use model::{Context, Link, LinkKind, Vxlan};
+
+use crate::underlay::kernel_error;
+
+/// Fails if the kernel would not create the VXLAN device, or not bring it up. Ordinary VXLAN devices share their port.
+pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan) -> Result<(), Error> {
+    let Vxlan { vni, port, local, .. } = *vxlan;
+    let links = context.host.links().map_err(kernel_error)?;
+    let on_port = |link: &&Link| matches!(link.kind, LinkKind::Vxlan(other) if other.port == port);
+    let devices: Vec<&Link> = links.iter().filter(on_port).collect();
+    if devices.iter().any(|device| device.up && device.name == format!("vx{vni}")) {
+        return Ok(());
+    }
+
+    let refuse = |holder: String, advice: &str| {
+        let advice = format!("{advice}, or create the network with another port on all hosts: -o port=4790");
+        Err(Error::new(Code::NotAvailable, format!("UDP port {port} is in use by {holder}")).with_details(advice))
+    };
+    for device in devices.iter().filter(|device| device.name != format!("vx{vni}")) {
+        let LinkKind::Vxlan(other) = device.kind else { continue };
+        // A device with `external` has sockets of both address families.
+        let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
+        let advice = format!("delete {} if nothing needs it", device.name);
+        if has_same_family && device.up && device.has_exclusive_port {
+            return refuse(format!("the VXLAN device {}, which does not share it", device.name), &advice);
+        }
+        if has_same_family && other.vni == vni && !device.has_exclusive_port {
+            return refuse(format!("the VXLAN device {}, which also has VNI {vni}", device.name), &advice);
+        }
+    }
+
+    // The socket of a deleted device stays for a moment. A runtime would report its node as not ready then.
+    if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
+        return refuse("another program".into(), &format!("stop it (`ss -lunp sport = :{port}` names it)"));
+    }
+    Ok(())
+}
+
+/// Whether the host has a UDP socket with the port of a VXLAN device.
+fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
+    let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
+    let (sockets, port) = ((context.read_file)(Path::new(table)).unwrap_or_default(), format!(":{:04X}", vxlan.port));
+    sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|address| address.ends_with(&port))
+}

@@ -1,0 +1,160 @@
+//! Hosts in a LAN that are set up like those of a user: by `cnm cluster`, with their files in the usual places.
+
+use std::net::IpAddr;
+use std::ops::Deref;
+
+use cnm_tests::{Finished, Host, Lan, Running, Sandbox, eventually};
+use serde_json::Value;
+
+/// A host without systemd, whose `/etc` can be changed.
+pub(super) struct Member {
+    /// Must be before `host`, because it runs there.
+    agent: Option<Running>,
+    host: Host,
+    name: String,
+}
+
+impl Deref for Member {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
+impl Member {
+    /// The host `hN`. It has no interface yet.
+    pub(super) fn new(number: u8) -> Self {
+        let host = Host::new();
+        host.run("mkdir /run/etc /run/etc-work");
+        host.run("mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work etc /etc");
+        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+        Self { agent: None, host, name: format!("h{number}") }
+    }
+
+    /// The host `hN` at `10.1.2.(9 + N)`. The first one has created the LAN.
+    pub(super) fn in_lan(lan: &Lan, number: u8) -> Self {
+        let member = Self::new(number);
+        lan.connect(&member, 9 + number);
+        member.run("ip route add default via 10.1.2.1");
+        member
+    }
+
+    /// Runs `cnm`, which may fail.
+    pub(super) fn try_cnm(&self, line: &str) -> Finished {
+        self.try_run(&format!("{} {line}", self.plugins().program("cnm").display()))
+    }
+
+    #[track_caller]
+    pub(super) fn cnm(&self, line: &str) -> String {
+        self.try_cnm(line).expect_success()
+    }
+
+    /// Runs `cnm`, which must exit with 1. Returns all that it prints.
+    #[track_caller]
+    pub(super) fn cnm_fails(&self, line: &str) -> String {
+        let finished = self.try_cnm(line);
+        let text = finished.text() + &finished.error_text();
+        assert_eq!(finished.status.code(), Some(1), "cnm {line}: {text}");
+        text
+    }
+
+    /// What `cnm --json` prints, whatever its exit status is.
+    pub(super) fn cnm_json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.try_cnm(&format!("--json {line}")).text()).unwrap_or_default()
+    }
+
+    /// Starts the agent, as `cnm cluster` asks the user to.
+    pub(super) fn start_agent(&mut self) {
+        let script = format!("hostname {}; exec {}", self.name, self.plugins().program("overlay-agent").display());
+        self.agent = Some(self.host.start("unshare", &["--uts", "sh", "-c", &format!("{script} 2>>/run/agent.log")]));
+        eventually("the agent answers", || self.cnm_json("overlay").get("hosts").cloned().ok_or_else(String::new));
+    }
+
+    pub(super) fn kill_agent(&mut self) {
+        self.agent = None;
+    }
+
+    /// Joins the cluster of another host, and waits for it.
+    pub(super) fn join(&mut self, other: &Self) {
+        self.cnm(&format!("cluster join {}", other.cnm("cluster token")));
+        self.start_agent();
+        self.wait_for(&other.name, "alive", true);
+        other.wait_for(&self.name, "alive", true);
+    }
+
+    /// Waits until a field of another host in `cnm cluster ls` has a value. All fields of an unknown host are null.
+    #[track_caller]
+    pub(super) fn wait_for(&self, name: &str, field: &str, value: impl Into<Value>) {
+        let value = value.into();
+        eventually(&format!("{} lists {name} with {field} = {value}", self.name), || {
+            let hosts = self.cnm_json("cluster ls");
+            let host = hosts.as_array().into_iter().flatten().find(|host| host["name"] == name);
+            let is_equal = hosts.is_array() && host.map_or(&Value::Null, |host| &host[field]) == &value;
+            if is_equal { Ok(()) } else { Err(hosts.to_string()) }
+        });
+    }
+
+    /// Waits until `cnm network ls` lists a network.
+    #[track_caller]
+    pub(super) fn wait_for_network(&self, name: &str) {
+        eventually(&format!("{} lists {name}", self.name), || {
+            let names = self.cnm("network ls --format {{.Name}}");
+            if names.lines().any(|line| line == name) { Ok(()) } else { Err(names) }
+        });
+    }
+
+    /// Connects a new container. Returns it with its address.
+    #[track_caller]
+    pub(super) fn connect(&self, network: &str, name: &str) -> (Sandbox, IpAddr) {
+        self.wait_for_network(network);
+        let sandbox = self.sandbox(name);
+        let result: Value = serde_json::from_str(&self.cnm(&format!("--json connect {network} {name}"))).unwrap();
+        let address = result["ips"][0]["address"].as_str().and_then(|address| address.split('/').next());
+        (sandbox, address.unwrap().parse().unwrap())
+    }
+
+    /// Waits until `cnm status` has exit status 0.
+    #[track_caller]
+    pub(super) fn wait_for_no_problems(&self) {
+        eventually(&format!("{} has no problems", self.name), || match self.try_cnm("status") {
+            finished if finished.status.success() => Ok(()),
+            finished => Err(finished.text() + &finished.error_text()),
+        });
+    }
+
+    /// Waits until `cnm` fails, and prints all these words.
+    #[track_caller]
+    pub(super) fn wait_for_problem(&self, line: &str, words: &[&str]) {
+        eventually(&format!("cnm {line} reports {words:?}"), || {
+            let finished = self.try_cnm(line);
+            let text = finished.text() + &finished.error_text();
+            if !finished.status.success() && words.iter().all(|word| text.contains(word)) { Ok(()) } else { Err(text) }
+        });
+    }
+}
+
+/// Two hosts in a cluster, and their LAN. Drop the LAN first.
+pub(super) fn two_members() -> (Member, Member, Lan) {
+    let mut first = Member::new(1);
+    let lan = Lan::new(&first);
+    first.cnm("cluster init");
+    first.start_agent();
+    let mut second = Member::in_lan(&lan, 2);
+    second.join(&first);
+    (first, second, lan)
+}
+
+/// Connects two hosts by the interfaces `private0`, with the addresses 172.30.0.1 and 172.30.0.2.
+pub(super) fn add_private_link(first: &Host, second: &Host) {
+    first.run(&format!("ip link add private0 type veth peer name private0 netns {}", second.net_path()));
+    for (host, last) in [(first, 1), (second, 2)] {
+        host.ip_batch(&[format!("address add 172.30.0.{last}/24 dev private0"), "link set private0 up".into()]);
+    }
+}
+
+/// Waits until a container answers the pings of another one.
+#[track_caller]
+pub(super) fn wait_until_reached(from: &Sandbox, to: IpAddr, when: &str) {
+    eventually(when, || if from.ping(to) { Ok(()) } else { Err(format!("{} does not reach {to}", from.label())) });
+}
