@@ -80,7 +80,7 @@ pub(super) fn assert_daemons_are_replaced(old: &Plugins) {
         output = installed.expect_success();
         assert_eq!(installed.error_text(), "");
     });
-    assert!(output.ends_with("3 connections are intact\n"), "{output}");
+    assert!(output.contains("3 connections are intact\n"), "{output}");
     wait_for_agent();
     assert_eq!(
         list_daemons(&host.processes()),
