@@ -15,7 +15,7 @@ mod resolver;
 mod sandbox_file;
 mod upgrade;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 
@@ -92,6 +92,31 @@ impl DnsServer for HostDns {
         let is_invalid = |tag: &str| tag.starts_with(&hash) && !tags.iter().any(|valid| valid == tag);
         remove_entries(network, |file| file.retain(valid), is_invalid)
     }
+}
+
+/// Gives the names of an attachment the address of its new DHCP lease. If its network uses the upstream servers of
+/// the old lease, it gets those of the new one.
+///
+/// # Errors
+/// If the file of the network cannot be read or written.
+pub fn follow_lease(
+    owner: &Owner,
+    address: Ipv4Addr,
+    old_servers: &[IpAddr],
+    new_servers: &[IpAddr],
+) -> Result<(), KernelError> {
+    if Directory::unlocked().read(&owner.network)?.is_none() {
+        return Ok(());
+    }
+    let directory = Directory::lock()?;
+    let Some(old) = directory.read(&owner.network)? else { return Ok(()) };
+
+    let mut new = old.clone();
+    new.file.set_ipv4(owner, address);
+    if old.file.forward == old_servers {
+        new.file.forward = new_servers.to_vec();
+    }
+    if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
 }
 
 /// The host's addresses in its networks, where the resolver also listens.

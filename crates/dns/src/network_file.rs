@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use model::{DnsEntry, Owner, is_domain_name};
 
@@ -126,6 +126,16 @@ impl NetworkFile {
             self.forward.clone_from(forward);
         }
         self.local.push(local_line(entry));
+    }
+
+    /// Replaces the IPv4 address in the entry of an attachment.
+    pub(crate) fn set_ipv4(&mut self, owner: &Owner, address: Ipv4Addr) {
+        let tag = owner.tag().endpoint;
+        for line in self.local.iter_mut().filter(|line| tag_of(line) == tag) {
+            if let [id, _, rest] = line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+                *line = format!("{id} {address} {rest}");
+            }
+        }
     }
 
     /// Whether the file has exactly this entry.

@@ -258,12 +258,24 @@ impl Cache {
     /// # Errors
     /// Code 5 if the file cannot be written.
     pub fn write(&self, attachment: &Attachment) -> Result<(), Error> {
-        let path = self.results().join(file_name(attachment));
+        self.write_to(&self.results().join(file_name(attachment)), attachment)
+    }
+
+    /// Replaces a saved attachment, in the directory of its runtime. Does nothing if it is not saved any more.
+    ///
+    /// # Errors
+    /// Code 5 if the file cannot be written.
+    pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
+        let paths = self.all_results().map(|directory| directory.join(file_name(attachment)));
+        paths.iter().filter(|path| path.exists()).try_for_each(|path| self.write_to(path, attachment))
+    }
+
+    fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {
         let bytes =
             attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
         // libcni reads every file in `results`, so the temporary file must be outside.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
-        file::replace(&path, &temporary, &bytes, Access::Private, Durability::Synced)
+        file::replace(path, &temporary, &bytes, Access::Private, Durability::Synced)
             .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
     }
 

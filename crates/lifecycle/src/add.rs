@@ -58,7 +58,15 @@ impl<D: Driver> Attachment<'_, D> {
             Some(ipam) => ipam.add()?,
             None => AddResult::default(),
         };
+        let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
         let mut join = driver.join(owner, sandbox, lease)?;
+        // Most drivers ignore the DNS settings of IPAM plugins, like the reference plugins. Those of a DHCP server
+        // count.
+        if let Some(dns) = dhcp_dns
+            && self.request.map(Request::dns_override).transpose()?.flatten().is_none()
+        {
+            join.result.dns = dns;
+        }
 
         if let Some(link) = self.link {
             // Set before the first firewall rule exists: DEL learns from the addresses which rules there can be.

@@ -59,7 +59,7 @@ impl<D: Driver> Verbs<'_, D> {
 /// The IPAM plugin, if it is called before links are deleted, and if afterwards.
 pub(crate) fn before_and_after_link(ipam: Option<&dyn Ipam>) -> (Option<&dyn Ipam>, Option<&dyn Ipam>) {
     match ipam {
-        Some(ipam) if ipam.needs_link() => (Some(ipam), None),
+        Some(ipam) if ipam.is_dhcp() => (Some(ipam), None),
         ipam => (None, ipam),
     }
 }

@@ -14,10 +14,14 @@ pub trait Ipam {
     /// # Errors
     /// The error of the IPAM plugin.
     fn del(&self) -> Result<(), Error>;
-    /// Whether the plugin releases the addresses through the endpoint's link, so that DEL and GC must call it first. A
-    /// DHCP server gets a message from the client.
-    fn needs_link(&self) -> bool {
+    /// Whether the plugin is a DHCP client. It releases the addresses through the endpoint's link, so DEL and GC must
+    /// call it first.
+    fn is_dhcp(&self) -> bool {
         false
+    }
+    /// Lets a DHCP client ask for the recorded address again. `None` if the plugin has no such command.
+    fn repair(&self) -> Option<Result<(), Error>> {
+        None
     }
     /// Checks whether the addresses are still reserved.
     ///

@@ -36,16 +36,21 @@ impl<D: Driver> Verbs<'_, D> {
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
+        Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
+            .check_exists(kernel)?;
+
+        let leased = match ipam {
+            Some(ipam) if ipam.is_dhcp() => restore_lease(ipam, previous, scope),
+            Some(ipam) => Ok(reserve_addresses(ipam, previous)?),
+            None => Ok(()),
+        };
+        // Without a lease, the sandbox must not get the address. The way to the server may be what needs the repair.
+        let scope = if leased.is_ok() { scope } else { Scope::Host };
         scope.limit(&mut endpoint.resources);
         scope.limit(&mut join.endpoint);
+
         let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
-
-        attached.check_exists(kernel)?;
-        if let Some(ipam) = ipam {
-            reserve_addresses(ipam, previous)?;
-        }
-
-        let outcome = attached.repair(kernel, driver.network());
+        let outcome = attached.repair(kernel, driver.network()).and(leased);
         match attached.check_exists(kernel) {
             // A DEL at the same time may have deleted objects before they were restored.
             Err(cause) if [DRIFT, Code::UnknownContainer].contains(&cause.code) => {
@@ -165,6 +170,16 @@ impl Attached<'_> {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Gets the DHCP lease of an attachment again, if it has none. With [`Scope::Host`], it does not wait for a server.
+fn restore_lease(ipam: &dyn Ipam, previous: &AddResult, scope: Scope) -> Result<(), Error> {
+    let Err(difference) = ipam.check() else { return Ok(()) };
+    match ipam.repair() {
+        Some(outcome) => outcome,
+        None if scope == Scope::Host => Err(difference),
+        None => reserve_addresses(ipam, previous),
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod address;
 mod change;
+mod dhcp_socket;
 mod kernel;
 mod kernel_feature;
 mod link;
@@ -14,7 +15,6 @@ pub mod named_netns;
 pub mod neighbour;
 mod netns;
 mod netns_id;
-mod packet_socket;
 mod route;
 mod rtnetlink;
 mod rule;
@@ -23,11 +23,11 @@ mod state_files;
 mod sysctl;
 mod tc;
 
+pub use dhcp_socket::DhcpSocket;
 pub use kernel::Linux;
 pub use link::{add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor};
 pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, run_in_netns_of};
-pub use packet_socket::PacketSocket;
 pub use route::{find_holder, is_own_address};
 
 /// Makes this process list the host's links, sets and chains again only if they have changed. It is for commands that

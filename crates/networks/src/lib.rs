@@ -13,6 +13,7 @@ pub mod create;
 mod daemon_socket;
 mod default_bridge;
 pub mod defaults;
+mod dhcp_lease;
 pub mod endpoint_options;
 pub mod error;
 mod gateway_order;

@@ -18,7 +18,7 @@ use crate::endpoint_options::saved_options;
 use crate::gateway_order::GatewayOrder;
 use crate::privileges::quote;
 use crate::remove::remove_network;
-use crate::{ingress, podman_copies};
+use crate::{dhcp_lease, ingress, podman_copies};
 
 /// What was found and done for one attachment.
 pub enum Outcome {
@@ -159,7 +159,20 @@ fn repair_attachment(
         return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted"));
     }
 
+    // With the saved result, REPAIR would restore an address that the DHCP server has taken away.
+    let (attachment, change) = match dhcp_lease::find_change(runtime, &attachment) {
+        Some(changed) => (changed.attachment, Some(changed.difference)),
+        None => (attachment, None),
+    };
     let mut report = libcni::repair::repair(runtime, &attachment, mode)?;
+    // The watcher leaves the saved result alone, so CHECK reports the change until somebody has seen it.
+    if let Some(change) = change.filter(|_| mode != RepairMode::HostOnly) {
+        if mode != RepairMode::DryRun {
+            runtime.cache.update(&attachment)?;
+        }
+        report.differences.insert(0, change);
+    }
+
     if !report.has_called_repair && !runtime.cache.contains(&attachment) {
         return Ok(None);
     }

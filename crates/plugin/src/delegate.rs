@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cni::json::{Json, Node};
-use cni::{AddResult, Attachment, Command, Error, Plugin, Request};
+use cni::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
 use system::process::{Call, own_path, run};
 
@@ -129,7 +129,7 @@ impl<'a> Delegate<'a> {
     ) -> Result<(), Error> {
         match self.built_in {
             Some(plugin) => call(plugin, &self.request_with(command)),
-            None => self.execute(command).map(drop),
+            None => self.execute(command.as_str()).map(drop),
         }
     }
 
@@ -142,10 +142,10 @@ impl<'a> Delegate<'a> {
         }
     }
 
-    fn execute(&self, command: Command) -> Result<Vec<u8>, Error> {
+    fn execute(&self, command: &str) -> Result<Vec<u8>, Error> {
         let request = &self.request;
         let variables = [
-            ("CNI_COMMAND", command.as_str()),
+            ("CNI_COMMAND", command),
             ("CNI_CONTAINERID", &request.container_id),
             ("CNI_NETNS", request.netns.as_deref().unwrap_or_default()),
             ("CNI_IFNAME", &request.ifname),
@@ -169,7 +169,7 @@ impl Ipam for Delegate<'_> {
         if let Some(plugin) = self.built_in {
             return plugin.add(&self.request_with(Command::Add));
         }
-        let stdout = self.execute(Command::Add)?;
+        let stdout = self.execute(Command::Add.as_str())?;
         let document =
             Json::parse(&stdout).map_err(|error| self.output_error("failed to unmarshal raw result", &error))?;
         AddResult::parse(&Node::root(&document), self.request.version)
@@ -180,8 +180,18 @@ impl Ipam for Delegate<'_> {
         self.call(Command::Del, |plugin, request| plugin.del(request))
     }
 
-    fn needs_link(&self) -> bool {
+    fn is_dhcp(&self) -> bool {
         self.program.file_name().is_some_and(|name| name == "dhcp")
+    }
+
+    fn repair(&self) -> Option<Result<(), Error>> {
+        let outcome = match self.built_in {
+            Some(plugin) => plugin.repair(&self.request),
+            None => self.execute(REPAIR).map(drop),
+        };
+        // The answers of the reference plugin, and of the daemon of 22bfaad.
+        let is_unknown = |error: &Error| error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR);
+        (!outcome.as_ref().is_err_and(is_unknown)).then_some(outcome)
     }
 
     fn check(&self) -> Result<(), Error> {

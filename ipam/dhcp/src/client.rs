@@ -2,16 +2,23 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use linux::PacketSocket;
+use linux::DhcpSocket;
 use model::Mac;
 
-use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER, SUBNET_MASK, ServerMessage};
+use crate::binding::Binding;
+use crate::clock::now;
+use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER, ServerMessage};
 
 const BROADCAST: Mac = Mac([0xff; 6]);
 /// The largest packet of a link with the usual MTU.
 const MAX_PACKET: usize = 1500;
+/// The pause before a DHCPREQUEST is sent again.
+const REQUEST_PAUSE: Duration = Duration::from_secs(2);
+/// How often a waiting client looks whether it was cancelled.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the client waits, as the options of the daemon say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,81 +31,106 @@ pub(crate) struct Limits {
     pub(crate) total: Duration,
 }
 
-/// An address that a server has given, and the MAC address by which the server is reached.
+/// A DHCPACK.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Acquired {
-    pub(crate) message: ServerMessage,
-    pub(crate) server_mac: Mac,
+pub(crate) struct Ack {
+    pub(crate) binding: Binding,
+    /// The server, and the MAC address by which it is reached.
+    pub(crate) server: (Ipv4Addr, Mac),
+    /// When the request was sent, by [`now`]. The lease begins then.
+    pub(crate) since: i64,
 }
 
 /// The answer to a request for an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    Accepted(Acquired),
+    Accepted(Ack),
     /// The client must not use the address (any more).
     Refused,
     None,
 }
 
+/// To whom a request for an extension is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// To the server of the lease (state RENEWING).
+    Server,
+    /// To all servers (state REBINDING).
+    All,
+}
+
 /// The client of one interface.
-pub(crate) struct Client {
-    pub(crate) socket: PacketSocket,
+pub(crate) struct Client<'a> {
+    pub(crate) socket: DhcpSocket,
     pub(crate) mac: Mac,
     /// A random number for the next messages.
     pub(crate) id: u32,
+    /// The options of each message.
+    pub(crate) options: &'a Options,
+    /// If it is set, waiting ends with the error `Interrupted`.
+    pub(crate) cancelled: Option<&'a AtomicBool>,
 }
 
-impl Client {
-    /// Gets an address. `options` are those of each message.
+impl Client<'_> {
+    /// Gets an address, if possible the `wanted` one.
     ///
     /// # Errors
-    /// `TimedOut` if no server gives one. Other errors if the interface was deleted.
-    pub(crate) fn acquire(&self, options: &Options, limits: Limits) -> io::Result<Acquired> {
+    /// `TimedOut` if no server answers, `ConnectionRefused` if one has refused its own offer. Other errors if the
+    /// interface is down or deleted.
+    pub(crate) fn acquire(&self, wanted: Option<Ipv4Addr>, limits: Limits) -> io::Result<Ack> {
         let start = Instant::now();
+        let end = start + limits.total;
+        let mut discover = self.options.clone();
+        discover.extend(wanted.map(|address| (REQUESTED_ADDRESS, address.octets().to_vec())));
+
         let mut pause = Duration::from_secs(1);
-        while start.elapsed() < limits.total {
-            let end = start + limits.total;
-            let message = self.message(Kind::Discover, start, options);
-            self.send(&message, BROADCAST)?;
-            let offer = self.wait((Instant::now() + pause).min(end), |answer| answer.kind == Kind::Offer)?;
+        let mut failure = io::ErrorKind::TimedOut;
+        while Instant::now() < end {
+            let next = (Instant::now() + pause).min(end);
             pause = (pause * 2).min(limits.pause);
-            let Some((offer, _)) = offer else { continue };
-            let Some(server) = offer.server() else { continue };
-            let mut options = options.clone();
+            self.send(&self.message(Kind::Discover, start, &discover), BROADCAST)?;
+            let is_offer = |offer: &ServerMessage| {
+                offer.kind == Kind::Offer && offer.server().is_some() && !offer.address.is_unspecified()
+            };
+            let Some((offer, _)) = self.wait(next, is_offer)? else { continue };
+
+            let server = offer.server().unwrap_or(offer.sender);
+            let mut options = self.options.clone();
             options.insert(REQUESTED_ADDRESS, offer.address.octets().to_vec());
             options.insert(SERVER, server.octets().to_vec());
-            let message = self.message(Kind::Request, start, &options);
-            if let Answer::Accepted(acquired) =
-                self.request(&message, BROADCAST, (Instant::now() + limits.answer).min(end))?
-            {
-                return Ok(acquired);
+            let request = self.message(Kind::Request, start, &options);
+            let until = (Instant::now() + limits.answer).min(end);
+            match self.request(&request, (server, BROADCAST), Audience::Server, until)? {
+                Answer::Accepted(ack) => return Ok(ack),
+                Answer::Refused => failure = io::ErrorKind::ConnectionRefused,
+                Answer::None => {}
             }
+            // The pause before the next attempt.
+            self.wait(next, |_| false)?;
         }
-        Err(io::ErrorKind::TimedOut.into())
+        Err(failure.into())
     }
 
-    /// Extends the lease of `address`, by its server or, if `server` is `None`, by any.
+    /// Extends the lease of `address`, which `server` has given.
     pub(crate) fn renew(
         &self,
         address: Ipv4Addr,
-        server: Option<(Ipv4Addr, Mac)>,
-        options: &Options,
-        limits: Limits,
+        server: (Ipv4Addr, Mac),
+        audience: Audience,
+        timeout: Duration,
     ) -> io::Result<Answer> {
-        let to = server.map(|(address, _)| address);
-        let message =
-            ClientMessage { address: Some(address), to, ..self.message(Kind::Request, Instant::now(), options) };
-        let answer =
-            self.request(&message, server.map_or(BROADCAST, |(_, mac)| mac), Instant::now() + limits.answer)?;
-        Ok(match answer {
-            Answer::Accepted(acquired) if acquired.message.address != address => Answer::Refused,
+        let start = Instant::now();
+        let (to, mac) = if audience == Audience::Server { (Some(server.0), server.1) } else { (None, BROADCAST) };
+        let request = ClientMessage { address: Some(address), to, ..self.message(Kind::Request, start, self.options) };
+        Ok(match self.request(&request, (server.0, mac), audience, start + timeout)? {
+            Answer::Accepted(ack) if ack.binding.address != address => Answer::Refused,
             answer => answer,
         })
     }
 
     /// Gives an address back. The server does not answer.
-    pub(crate) fn release(&self, address: Ipv4Addr, server: (Ipv4Addr, Mac), options: &Options) -> io::Result<()> {
-        let mut options = options.clone();
+    pub(crate) fn release(&self, address: Ipv4Addr, server: (Ipv4Addr, Mac)) -> io::Result<()> {
+        let mut options = self.options.clone();
         options.insert(SERVER, server.0.octets().to_vec());
         let message = self.message(Kind::Release, Instant::now(), &options);
         self.send(&ClientMessage { address: Some(address), to: Some(server.0), ..message }, server.1)
@@ -113,18 +145,36 @@ impl Client {
         self.socket.send(&message.to_packet(), to)
     }
 
-    /// Sends a request for an address until the server answers.
-    fn request(&self, message: &ClientMessage<'_>, to: Mac, end: Instant) -> io::Result<Answer> {
+    /// Sends a DHCPREQUEST to the MAC address `to` until it is answered.
+    ///
+    /// Only the chosen `server` can refuse it: an authoritative server also refuses the addresses of other servers.
+    fn request(
+        &self,
+        message: &ClientMessage<'_>,
+        (server, to): (Ipv4Addr, Mac),
+        audience: Audience,
+        end: Instant,
+    ) -> io::Result<Answer> {
+        let is_answer = |answer: &ServerMessage| match answer.kind {
+            Kind::Nak => answer.server().unwrap_or(answer.sender) == server,
+            Kind::Ack if answer.address.is_unspecified() => false,
+            Kind::Ack if audience == Audience::All && message.address == Some(answer.address) => true,
+            Kind::Ack => answer.server().is_none_or(|other| other == server),
+            _ => false,
+        };
+
+        let since = now();
         while Instant::now() < end {
             self.send(message, to)?;
-            let until = (Instant::now() + Duration::from_secs(2)).min(end);
-            match self.wait(until, |answer| matches!(answer.kind, Kind::Ack | Kind::Nak))? {
-                Some((message, server_mac)) if message.kind == Kind::Ack => {
-                    return Ok(Answer::Accepted(Acquired { message, server_mac }));
-                }
-                Some(_) => return Ok(Answer::Refused),
-                None => {}
+            let Some((answer, mac)) = self.wait((Instant::now() + REQUEST_PAUSE).min(end), is_answer)? else {
+                continue;
+            };
+            if answer.kind == Kind::Nak {
+                return Ok(Answer::Refused);
             }
+            let server = (answer.server().unwrap_or(server), mac);
+            let binding = Binding { address: answer.address, options: answer.options };
+            return Ok(Answer::Accepted(Ack { binding, server, since }));
         }
         Ok(Answer::None)
     }
@@ -132,20 +182,35 @@ impl Client {
     /// Waits for a message of a server that is `wanted`. Also returns the MAC address of its sender.
     fn wait(&self, end: Instant, wanted: impl Fn(&ServerMessage) -> bool) -> io::Result<Option<(ServerMessage, Mac)>> {
         let mut buffer = [0; MAX_PACKET];
-        while let Some((length, sender)) = self.socket.receive(&mut buffer, end)? {
+        loop {
+            if self.cancelled.is_some_and(|cancelled| cancelled.load(Ordering::SeqCst)) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            let until = (Instant::now() + CANCEL_INTERVAL).min(end);
             // Longer packets are cut off, and then invalid.
-            let packet = &buffer[..length.min(MAX_PACKET)];
-            if let Some(message) = ServerMessage::parse(packet, self.id).filter(&wanted) {
+            if let Some((length, sender)) = self.socket.receive(&mut buffer, until)?
+                && let Some(message) = ServerMessage::parse(&buffer[..length.min(MAX_PACKET)], self.id).filter(&wanted)
+            {
                 return Ok(Some((message, sender)));
             }
+            if Instant::now() >= end {
+                return Ok(None);
+            }
         }
-        Ok(None)
     }
 }
 
-impl Acquired {
-    /// Whether the server has told the subnet of the address.
-    pub(crate) fn has_subnet(&self) -> bool {
-        self.message.options.get(&SUBNET_MASK).is_some_and(|mask| mask.len() == 4)
+/// Explains an error of [`Client::acquire`].
+pub(crate) fn explain(error: &io::Error, ifname: &str, limits: Limits) -> cni::Error {
+    let seconds = limits.total.as_secs();
+    match error.kind() {
+        io::ErrorKind::TimedOut => {
+            cni::Error::internal(format!("no DHCP server has answered on {ifname} for {seconds} seconds"))
+                .with_details("is the master connected to the LAN, and does its switch accept further MAC addresses?")
+        }
+        io::ErrorKind::ConnectionRefused => {
+            cni::Error::internal(format!("the DHCP server on {ifname} has refused the address that it had offered"))
+        }
+        _ => cni::Error::internal(format!("ask for an address on {ifname}: {error}")),
     }
 }

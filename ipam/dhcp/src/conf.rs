@@ -6,8 +6,8 @@ use cni::json::Node;
 use cni::{Error, Request};
 
 use crate::message::{
-    CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, ROUTERS, SUBNET_MASK, USER_CLASS, VENDOR_CLASS,
-    WANTED_OPTIONS,
+    CLASSLESS_ROUTES, CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, ROUTERS, SUBNET_MASK, USER_CLASS,
+    VENDOR_CLASS, WANTED_OPTIONS,
 };
 
 /// The default of `daemonSocketPath`, as in the reference plugin.
@@ -24,7 +24,7 @@ const NAMES: [(&str, u8); 6] = [
 ];
 
 /// The options that a client asks for. The reference plugin asks for the first two.
-const DEFAULT_OPTIONS: [u8; 4] = [SUBNET_MASK, ROUTERS, NAME_SERVERS, DOMAIN_NAME];
+const DEFAULT_OPTIONS: [u8; 5] = [SUBNET_MASK, ROUTERS, NAME_SERVERS, DOMAIN_NAME, CLASSLESS_ROUTES];
 
 /// The configuration, as ADD needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,8 @@ impl Conf {
             wanted.extend(option_number(&entry)?);
         }
         wanted.extend(DEFAULT_OPTIONS.iter().filter(|_| with_default));
-        wanted.sort_unstable();
+        // Classless routes must come before the routers (RFC 3442).
+        wanted.sort_unstable_by_key(|&option| (option > SUBNET_MASK, option != CLASSLESS_ROUTES, option));
         wanted.dedup();
         if !wanted.is_empty() {
             options.insert(WANTED_OPTIONS, wanted);
@@ -128,8 +129,8 @@ mod tests {
     #[test]
     fn requested_options_are_added_to_the_default_ones() {
         let wanted = |ipam| parse(ipam, "").unwrap().options.remove(&WANTED_OPTIONS);
-        assert_eq!(wanted("{}"), Some(vec![1, 3, 6, 15]));
-        assert_eq!(wanted(r#"{"request":[{"option":"121"}]}"#), Some(vec![1, 3, 6, 15, 121]));
+        assert_eq!(wanted("{}"), Some(vec![1, 121, 3, 6, 15]));
+        assert_eq!(wanted(r#"{"request":[{"option":"42"}]}"#), Some(vec![1, 121, 3, 6, 15, 42]));
         assert_eq!(wanted(r#"{"request":[{"skipDefault":true,"option":"subnet-mask"}]}"#), Some(vec![1]));
         assert_eq!(wanted(r#"{"request":[{"skipDefault":true}]}"#), None);
     }

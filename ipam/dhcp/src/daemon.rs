@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use system::process::inherited_descriptor;
 
-use crate::agent::{Agent, Settings};
+use crate::agent::Agent;
 use crate::client::Limits;
 use crate::conf::SOCKET;
+use crate::settings::Settings;
 use crate::socket::listen;
 
 const HELP: &str = "\
@@ -71,7 +72,7 @@ fn serve(arguments: Arguments) -> io::Result<()> {
             listener => listener?,
         },
     };
-    Agent::open(settings)?.serve(&listener)
+    Agent::open(settings).serve(&listener)
 }
 
 /// The first descriptor that systemd passes (`sd_listen_fds(3)`).

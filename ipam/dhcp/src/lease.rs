@@ -1,24 +1,14 @@
-//! A lease: the address that a DHCP server has given to an attachment for some time, and the settings that came with
-//! it.
+//! A lease: the address that a DHCP server has given to an attachment for some time, and the JSON of its file.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use cni::Error;
 use cni::json::{Json, Node};
-use cni::{AddResult, Dns, Error, Ip, Route};
-use ipnet::{IpNet, Ipv4Net};
-use model::{Mac, OwnerTag};
+use model::{Mac, OwnerTag, Route};
 
-use crate::client::Acquired;
-use crate::message::{
-    CLASSLESS_ROUTES, DOMAIN_NAME, LEASE_TIME, NAME_SERVERS, Options, REBINDING_TIME, RENEWAL_TIME, ROUTERS,
-    STATIC_ROUTES, SUBNET_MASK, addresses,
-};
-
-/// The time of a lease whose server does not tell it, in seconds, as in the reference plugin.
-const DEFAULT_TIME: u64 = 3600;
-/// `RT_SCOPE_LINK`
-const SCOPE_LINK: u8 = 253;
+use crate::binding::Binding;
+use crate::clock::{boot_time, now};
+use crate::message::Options;
 
 /// An attachment of a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +46,36 @@ impl Attachment {
     }
 }
 
+/// Whether the address of a lease may be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    /// A server has acknowledged it.
+    Bound,
+    /// The server has refused it, or it has expired. The interface must not have the address.
+    Ended,
+    /// Its file was lost, so its end is unknown. The interface keeps the address until a server answers.
+    Unconfirmed,
+}
+
+impl State {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Bound => "bound",
+            Self::Ended => "ended",
+            Self::Unconfirmed => "unconfirmed",
+        }
+    }
+}
+
+/// What an interface had before its lease ended or changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Former {
+    pub(crate) binding: Binding,
+    /// Its IPv4 routes, which the kernel deletes with the address. `None` if it did not have the address: KubeVirt
+    /// gives that to a virtual machine.
+    pub(crate) routes: Option<Vec<Route>>,
+}
+
 /// A lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
@@ -64,110 +84,76 @@ pub(crate) struct Lease {
     pub(crate) netns: String,
     /// Inode of the network namespace: the path may be used again, for example that of a process.
     pub(crate) inode: u64,
-    pub(crate) address: Ipv4Addr,
-    /// The server, and the MAC address by which it is reached.
-    pub(crate) server: (Ipv4Addr, Mac),
-    /// When the server gave or extended it, in seconds since 1970.
-    pub(crate) since: u64,
-    /// What the server has sent.
-    pub(crate) received: Options,
+    /// The index of the interface, and its MAC address at ADD. The files of 22bfaad do not have them.
+    pub(crate) link: Option<(u32, Mac)>,
+    /// The metric of the routes.
+    pub(crate) priority: u32,
     /// What the client sends with each message.
     pub(crate) sent: Options,
-}
-
-/// Seconds since 1970.
-pub(crate) fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    pub(crate) state: State,
+    pub(crate) binding: Binding,
+    /// The server, and the MAC address by which it is reached.
+    pub(crate) server: (Ipv4Addr, Mac),
+    /// When the server gave or extended it, by [`now`].
+    pub(crate) since: i64,
+    /// Whether the address or the routes are not those of ADD any more.
+    pub(crate) has_changed: bool,
+    /// Set until the interface and the container's names follow a new binding.
+    pub(crate) former: Option<Former>,
 }
 
 impl Lease {
-    /// Takes over the server's answer.
-    pub(crate) fn update(&mut self, acquired: Acquired) {
-        let Acquired { message, server_mac } = acquired;
-        self.address = message.address;
-        self.server = (message.server().unwrap_or(self.server.0), server_mac);
-        self.received = message.options;
-        self.since = now();
-    }
-
-    fn seconds(&self, option: u8) -> Option<u64> {
-        let bytes: [u8; 4] = self.received.get(&option)?[..].try_into().ok()?;
-        Some(u32::from_be_bytes(bytes).into())
-    }
-
-    fn time(&self) -> u64 {
-        self.seconds(LEASE_TIME).unwrap_or(DEFAULT_TIME)
-    }
-
     /// When the client asks its server to extend the lease (T1).
-    pub(crate) fn renewal(&self) -> u64 {
-        self.since + self.seconds(RENEWAL_TIME).unwrap_or(self.time() / 2)
+    pub(crate) fn renewal(&self) -> i64 {
+        self.since + self.binding.renewal_time()
     }
 
     /// When the client asks any server (T2).
-    pub(crate) fn rebinding(&self) -> u64 {
-        self.since + self.seconds(REBINDING_TIME).unwrap_or(self.time() * 85 / 100)
+    pub(crate) fn rebinding(&self) -> i64 {
+        self.since + self.binding.rebinding_time()
     }
 
     /// When the address must not be used any more.
-    pub(crate) fn end(&self) -> u64 {
-        self.since + self.time()
+    pub(crate) fn end(&self) -> i64 {
+        self.since + self.binding.duration()
     }
 
-    /// The result of ADD.
-    pub(crate) fn result(&self) -> AddResult {
-        let mask = self.received.get(&SUBNET_MASK).and_then(|mask| addresses(mask).next());
-        let net = mask.and_then(|mask| Ipv4Net::with_netmask(self.address, mask).ok());
-        let list =
-            |option| self.received.get(&option).map(|value| addresses(value).collect::<Vec<_>>()).unwrap_or_default();
-        let gateway = list(ROUTERS).first().copied().map(IpAddr::from);
-        let domain =
-            self.received.get(&DOMAIN_NAME).map(|text| String::from_utf8_lossy(text).trim_end_matches('\0').to_owned());
-        AddResult {
-            ips: vec![Ip { address: net.unwrap_or_else(|| self.address.into()).into(), gateway, interface: None }],
-            routes: self.routes(gateway),
-            dns: Dns {
-                nameservers: list(NAME_SERVERS).iter().map(ToString::to_string).collect(),
-                domain: domain.unwrap_or_default(),
-                ..Dns::default()
-            },
-            ..AddResult::default()
-        }
-    }
-
-    /// Classless routes replace all others (RFC 3442).
-    fn routes(&self, gateway: Option<IpAddr>) -> Vec<Route> {
-        if let Some(value) = self.received.get(&CLASSLESS_ROUTES) {
-            let routes = classless_routes(value);
-            if !routes.is_empty() {
-                return routes;
-            }
-        }
-        let value = self.received.get(&STATIC_ROUTES).map(Vec::as_slice).unwrap_or_default();
-        let pairs = value.chunks_exact(8).map(|pair| addresses(pair).collect::<Vec<_>>());
-        let mut routes: Vec<Route> =
-            pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
-        let everything = IpNet::V4(Ipv4Net::default());
-        routes.extend(gateway.map(|gateway| Route::new(everything, Some(gateway))));
-        routes
+    /// Whether a server has given the address, and its time is not over.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.state == State::Bound && now() < self.end()
     }
 
     /// The lease as JSON, for its file.
     pub(crate) fn to_json(&self) -> Json {
-        let mut members = self.attachment.members();
-        let (server, mac) = self.server;
-        let texts = [
-            ("netns", self.netns.clone()),
-            ("address", self.address.to_string()),
-            ("server", server.to_string()),
-            ("serverMac", mac.to_string()),
-        ];
-        members.extend(texts.map(|(key, value)| (key.to_owned(), Json::from(value))));
-        members.push(("inode".into(), self.inode.into()));
-        members.push(("since".into(), self.since.into()));
-        members.push(("received".into(), options_to_json(&self.received)));
-        members.push(("sent".into(), options_to_json(&self.sent)));
-        Json::Object(members)
+        let mut json = Json::Object(self.attachment.members());
+        json.set("netns", self.netns.as_str().into());
+        json.set("inode", self.inode.into());
+        if let Some((index, mac)) = self.link {
+            json.set("link", u64::from(index).into());
+            json.set("mac", mac.to_string().into());
+        }
+        json.set("priority", u64::from(self.priority).into());
+        json.set("sent", options_to_json(&self.sent));
+
+        json.set("state", self.state.name().into());
+        set_binding(&mut json, &self.binding);
+        json.set("server", self.server.0.to_string().into());
+        json.set("serverMac", self.server.1.to_string().into());
+        json.set("since", u64::try_from(boot_time() + self.since).unwrap_or_default().into());
+        if let Ok(since) = u64::try_from(self.since) {
+            json.set("sinceBoot", since.into());
+        }
+
+        json.set("changed", self.has_changed.into());
+        if let Some(Former { binding, routes }) = &self.former {
+            let mut former = Json::Object(Vec::new());
+            set_binding(&mut former, binding);
+            if let Some(routes) = routes {
+                former.set("routes", Json::Array(routes.iter().map(route_to_json).collect()));
+            }
+            json.set("former", former);
+        }
+        json
     }
 
     /// Reads a lease from its file.
@@ -177,22 +163,85 @@ impl Lease {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Error> {
         let json = Json::parse(text)?;
         let node = Node::root(&json);
-        let address = |key| match node.ip(key)? {
-            Some(IpAddr::V4(address)) => Ok(address),
-            _ => Err(node.missing(key, "expected an IPv4 address")),
-        };
-        let mac = node.required_text("serverMac")?.parse().map_err(|error| node.invalid_value("serverMac", error))?;
+        let mac = |key| node.required_text(key)?.parse::<Mac>().map_err(|error| node.invalid_value(key, error));
+        let seconds = |key| node.number(key, 0..=1i64 << 40);
+
+        let state = node.text("state")?;
+        // The files of 22bfaad have only the time of day.
+        let since = seconds("sinceBoot")?.unwrap_or(seconds("since")?.unwrap_or_default() - boot_time());
         Ok(Self {
             attachment: Attachment::parse(&node)?,
             netns: node.required_text("netns")?.to_owned(),
-            address: address("address")?,
-            server: (address("server")?, mac),
             inode: node.number("inode", 0..=u64::MAX >> 1)?.unwrap_or_default(),
-            since: node.number("since", 0..=u64::MAX >> 1)?.unwrap_or_default(),
-            received: parse_options(&node, "received")?,
+            link: match node.number("link", 1..=u32::MAX)? {
+                Some(index) => Some((index, mac("mac")?)),
+                None => None,
+            },
+            priority: node.number("priority", 0..=u32::MAX)?.unwrap_or_default(),
             sent: parse_options(&node, "sent")?,
+            state: [State::Ended, State::Unconfirmed]
+                .into_iter()
+                .find(|known| state == Some(known.name()))
+                .unwrap_or(State::Bound),
+            binding: parse_binding(&node)?,
+            server: (parse_ipv4(&node, "server")?, mac("serverMac")?),
+            since: since.min(now()),
+            has_changed: node.flag("changed")?,
+            former: node.object("former")?.as_ref().map(parse_former).transpose()?,
         })
     }
+}
+
+fn parse_ipv4(node: &Node<'_>, key: &str) -> Result<Ipv4Addr, Error> {
+    match node.ip(key)? {
+        Some(IpAddr::V4(address)) => Ok(address),
+        _ => Err(node.missing(key, "expected an IPv4 address")),
+    }
+}
+
+fn set_binding(json: &mut Json, binding: &Binding) {
+    json.set("address", binding.address.to_string().into());
+    json.set("received", options_to_json(&binding.options));
+}
+
+fn parse_binding(node: &Node<'_>) -> Result<Binding, Error> {
+    Ok(Binding { address: parse_ipv4(node, "address")?, options: parse_options(node, "received")? })
+}
+
+fn parse_former(node: &Node<'_>) -> Result<Former, Error> {
+    let routes = node.list("routes")?.iter().map(parse_route).collect::<Result<_, _>>()?;
+    Ok(Former { binding: parse_binding(node)?, routes: node.get("routes")?.map(|_| routes) })
+}
+
+fn route_to_json(route: &Route) -> Json {
+    let mut json = Json::Object(vec![("dst".into(), route.dst.to_string().into())]);
+    for (key, address) in [("gw", route.gateway), ("src", route.source)] {
+        if let Some(address) = address {
+            json.set(key, address.to_string().into());
+        }
+    }
+    let numbers = [
+        ("link", Some(route.link)),
+        ("priority", Some(route.priority)),
+        ("table", route.table),
+        ("scope", route.scope.map(u32::from)),
+        ("mtu", Some(route.mtu)),
+        ("advmss", Some(route.advmss)),
+    ];
+    for (key, number) in numbers {
+        if let Some(number) = number {
+            json.set(key, u64::from(number).into());
+        }
+    }
+    json.set("onlink", route.onlink.into());
+    json
+}
+
+fn parse_route(node: &Node<'_>) -> Result<Route, Error> {
+    let cni::Route { dst, gw, mtu, advmss, priority, table, scope } = cni::Route::parse(node)?;
+    let link = node.number("link", 0..=u32::MAX)?.unwrap_or_default();
+    let (onlink, source) = (node.flag("onlink")?, node.ip("src")?);
+    Ok(Route { dst, gateway: gw, onlink, source, link, priority, table, scope, mtu, advmss })
 }
 
 /// Options as an object: the number, and the value in hexadecimal digits.
@@ -216,99 +265,46 @@ pub(crate) fn parse_options(node: &Node<'_>, key: &str) -> Result<Options, Error
     Ok(options)
 }
 
-/// Parses option 121: for each route the prefix length, as many bytes of the destination as it needs, and the router.
-fn classless_routes(mut value: &[u8]) -> Vec<Route> {
-    let mut routes = Vec::new();
-    while let Some((&length, rest)) = value.split_first() {
-        let significant = usize::from(length.div_ceil(8));
-        if length > 32 || rest.len() < significant + 4 {
-            break;
-        }
-        let mut destination = [0; 4];
-        destination[..significant].copy_from_slice(&rest[..significant]);
-        let router = addresses(&rest[significant..significant + 4]).next().unwrap_or(Ipv4Addr::UNSPECIFIED);
-        value = &rest[significant + 4..];
-        let Ok(net) = Ipv4Net::new(destination.into(), length) else { break };
-        let gateway = Some(IpAddr::from(router)).filter(|router| !router.is_unspecified());
-        // Without a router, the destination is on the link.
-        let scope = gateway.is_none().then_some(SCOPE_LINK);
-        routes.push(Route { scope, ..Route::new(net.into(), gateway) });
-    }
-    routes
-}
-
-/// The network of an address by its class, as option 33 has it. `None` for multicast addresses.
-fn classful_network(address: Ipv4Addr) -> Option<IpNet> {
-    let length = match address.octets()[0] {
-        0..=127 => 8,
-        128..=191 => 16,
-        192..=223 => 24,
-        _ => return None,
-    };
-    Ipv4Net::new(address, length).ok().map(|net| net.trunc().into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn lease(received: &[(u8, &[u8])]) -> Lease {
-        Lease {
-            attachment: Attachment { network: "lan".into(), container: "one".into(), ifname: "eth0".into() },
-            netns: "/run/netns/one".into(),
-            inode: 4_026_532_000,
-            address: Ipv4Addr::new(192, 168, 7, 20),
-            server: (Ipv4Addr::new(192, 168, 7, 1), Mac([2, 0, 0, 0, 0, 1])),
-            since: 1000,
-            received: received.iter().map(|(option, value)| (*option, value.to_vec())).collect(),
-            sent: Options::from([(12, b"web".to_vec())]),
-        }
+    /// A file of 22bfaad, whose lease of an hour began at this time.
+    fn released_file(since: i64) -> String {
+        format!(
+            r#"{{"network":"lan","container":"one","ifname":"eth0","netns":"/run/netns/one","address":"192.168.7.20",
+            "server":"192.168.7.1","serverMac":"02:00:00:00:00:01","inode":4026532000,"since":{since},
+            "received":{{"1":"ffffff00","51":"00000e10"}},"sent":{{"12":"776562"}}}}"#
+        )
     }
 
-    fn routes(received: &[(u8, &[u8])]) -> Vec<String> {
-        let text = |route: Route| match (route.gw, route.scope) {
-            (Some(gateway), None) => format!("{} via {gateway}", route.dst),
-            (None, Some(SCOPE_LINK)) => format!("{} on the link", route.dst),
-            other => panic!("{other:?}"),
+    #[test]
+    fn a_file_of_22bfaad_is_read_with_its_time_of_day() {
+        let started_before = |seconds| Lease::parse(released_file(boot_time() + now() - seconds).as_bytes()).unwrap();
+        let lease = started_before(3000);
+        assert!(lease.is_valid() && lease.renewal() < now() && lease.link.is_none(), "{lease:?}");
+        assert!(!started_before(3700).is_valid());
+        assert!(started_before(-9000).end() <= now() + 3600, "the clock was set back");
+    }
+
+    #[test]
+    fn a_lease_is_read_from_its_file_whatever_the_time_of_day() {
+        let released = Lease::parse(released_file(0).as_bytes()).unwrap();
+        let route = Route {
+            link: 2,
+            table: Some(100),
+            scope: Some(0),
+            source: "192.168.7.20".parse().ok(),
+            ..Route::new("10.0.0.0/8".parse().unwrap(), "192.168.7.1".parse().ok())
         };
-        lease(received).result().routes.into_iter().map(text).collect()
-    }
-
-    const MASK: (u8, &[u8]) = (SUBNET_MASK, &[255, 255, 255, 0]);
-    const ROUTER: (u8, &[u8]) = (ROUTERS, &[192, 168, 7, 1, 192, 168, 7, 2]);
-
-    #[test]
-    fn the_result_has_the_settings_of_the_server() {
-        let dns: (u8, &[u8]) = (NAME_SERVERS, &[192, 168, 7, 1, 9, 9, 9, 9]);
-        let result = lease(&[MASK, ROUTER, dns, (DOMAIN_NAME, b"home\0")]).result();
-        assert_eq!(result.ips[0].address.to_string(), "192.168.7.20/24");
-        assert_eq!(result.ips[0].gateway, Some(Ipv4Addr::new(192, 168, 7, 1).into()));
-        assert_eq!((result.dns.nameservers.len(), result.dns.domain.as_str()), (2, "home"));
-    }
-
-    #[test]
-    fn classless_routes_replace_the_others() {
-        let old: (u8, &[u8]) = (STATIC_ROUTES, &[10, 1, 2, 3, 192, 168, 7, 9]);
-        assert_eq!(routes(&[MASK, ROUTER, old]), ["10.0.0.0/8 via 192.168.7.9", "0.0.0.0/0 via 192.168.7.1"]);
-        let new: (u8, &[u8]) = (CLASSLESS_ROUTES, &[0, 192, 168, 7, 3, 12, 172, 16, 0, 0, 0, 0]);
-        assert_eq!(routes(&[MASK, ROUTER, old, new]), ["0.0.0.0/0 via 192.168.7.3", "172.16.0.0/12 on the link"]);
-        let cut: (u8, &[u8]) = (CLASSLESS_ROUTES, &[24, 10, 1]);
-        assert_eq!(routes(&[MASK, ROUTER, cut]), ["0.0.0.0/0 via 192.168.7.1"]);
-    }
-
-    #[test]
-    fn times_follow_from_the_length_of_the_lease() {
-        let times = |lease: &Lease| (lease.renewal(), lease.rebinding(), lease.end());
-        assert_eq!(times(&lease(&[])), (2800, 4060, 4600));
-        assert_eq!(times(&lease(&[(LEASE_TIME, &[0, 0, 0, 100])])), (1050, 1085, 1100));
-        let own = [(LEASE_TIME, &[0, 0, 0, 100][..]), (RENEWAL_TIME, &[0, 0, 0, 7]), (REBINDING_TIME, &[0, 0, 0, 9])];
-        assert_eq!(times(&lease(&own)), (1007, 1009, 1100));
-    }
-
-    #[test]
-    fn a_lease_is_read_from_its_file() {
-        let lease = lease(&[MASK, ROUTER]);
-        assert_eq!(Lease::parse(lease.to_json().to_string().as_bytes()), Ok(lease));
-        assert!(Lease::parse(b"{}").is_err());
+        for routes in [None, Some(Vec::new()), Some(vec![route])] {
+            let former = Some(Former { binding: released.binding.clone(), routes });
+            let link = Some((2, Mac([2, 0, 0, 0, 0, 7])));
+            let lease = Lease { link, state: State::Ended, since: 1, has_changed: true, former, ..released.clone() };
+            let mut json = lease.to_json();
+            json.set("since", 5.into());
+            assert_eq!(Lease::parse(json.to_string().as_bytes()), Ok(lease));
+        }
+        assert!(Lease::parse(b"{}").is_err() && Lease::parse(b"").is_err());
     }
 }

@@ -3,24 +3,38 @@
 //! The plugin itself is short-lived. An address must be renewed, so a process in the background has the leases:
 //! `agent`. The plugin starts it when it is needed, and asks it through a Unix socket (`start`).
 //!
-//! `client` is the DHCP client, `message` has the packets, and `lease` what a server has given.
+//! `leases` is the daemon's table of leases, and `renewal` what happens to each over time. `client` exchanges the
+//! packets of `message` with the servers, and `interface` changes the container's address and routes.
 
 #![forbid(unsafe_code)]
 
 mod agent;
+mod binding;
 mod client;
+mod clock;
 mod conf;
 mod daemon;
+mod interface;
 mod lease;
+mod leases;
 mod message;
+mod renewal;
+mod routes;
+mod settings;
 mod socket;
 mod start;
+mod store;
+
+use std::path::Path;
 
 use cni::json::{Json, Node};
-use cni::{AddResult, Attachment, Error, Plugin, Request, Version};
+use cni::{AddResult, Attachment, Error, Ip, Plugin, Request, Version};
+use model::Owner;
+use model::interface::addresses_of;
 
-use crate::conf::{Conf, socket};
+use crate::conf::{Conf, SOCKET, socket};
 use crate::lease::options_to_json;
+use crate::leases::DRIFT;
 use crate::start::Agent;
 pub use crate::start::start_daemon;
 
@@ -45,6 +59,48 @@ fn attachment(request: &Request) -> lease::Attachment {
     }
 }
 
+/// The members of a request for which the daemon asks a server.
+fn client_members(request: &Request, conf: &Conf) -> Result<Vec<(String, Json)>, Error> {
+    let path = request.netns.as_deref().unwrap_or_default();
+    // The daemon has another working directory.
+    let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
+
+    let mut members = attachment(request).members();
+    members.push(("netns".into(), Json::from(netns.to_string_lossy().into_owned())));
+    members.push(("options".into(), options_to_json(&conf.options)));
+    members.push(("priority".into(), u64::from(conf.priority).into()));
+    Ok(members)
+}
+
+/// The IPv4 addresses of the interface in prevResult.
+fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
+    let mut ips = addresses_of(&request.prev_result()?.unwrap_or_default(), &request.ifname);
+    ips.retain(|ip| ip.address.addr().is_ipv4());
+    Ok(ips)
+}
+
+/// Fails if the address in the daemon's response is not among the `recorded` ones. That of 22bfaad names none.
+fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
+    let (Some(address), Some(first)) = (Node::root(response).ip("address")?, recorded.first()) else { return Ok(()) };
+    if recorded.iter().any(|ip| ip.address.addr() == address) {
+        return Ok(());
+    }
+    let msg =
+        format!("dhcp: the server has changed the address of {ifname} from {} to {address}", first.address.addr());
+    Err(Error::new(DRIFT, msg).with_details(
+        "the saved result has the old one; `cnm repair` updates it, and so does a restart of the container",
+    ))
+}
+
+/// The address and the routes of an attachment, if the server has changed them since ADD. `socket` is the key
+/// `daemonSocketPath`.
+#[must_use]
+pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
+    let attachment = lease::Attachment { network: owner.network, container: owner.container, ifname: owner.ifname };
+    let lease = store::read(&store::path(Path::new(socket.unwrap_or(SOCKET)), &attachment)).ok()??;
+    lease.has_changed.then(|| lease.binding.result(lease.priority))
+}
+
 impl Plugin for Dhcp {
     fn name(&self) -> &'static str {
         "dhcp"
@@ -67,13 +123,7 @@ impl Plugin for Dhcp {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let (conf, socket) = (Conf::parse(request)?, socket(request)?);
-        let path = request.netns.as_deref().unwrap_or_default();
-        // The process has another working directory.
-        let netns =
-            std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
-        let mut members = attachment(request).members();
-        members.push(("netns".into(), Json::from(netns.to_string_lossy().into_owned())));
-        members.push(("options".into(), options_to_json(&conf.options)));
+        let members = client_members(request, &conf)?;
         let answer = Agent { socket: &socket, path: &request.path }.ask(&question("ADD", members))?;
         let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &answer), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
@@ -83,16 +133,35 @@ impl Plugin for Dhcp {
     fn del(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
         let agent = Agent { socket: &socket, path: &request.path };
-        if agent.may_have_leases() {
-            agent.ask(&question("DEL", attachment(request).members())).map(drop)
-        } else {
-            Ok(())
+        if !agent.may_have_leases() {
+            return Ok(());
         }
+        if agent.connect().is_err() {
+            // The daemon does not start, for example on a full disk. The server lets the lease expire.
+            return store::remove(&socket, &attachment(request));
+        }
+        agent.ask(&question("DEL", attachment(request).members())).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        Agent { socket: &socket, path: &request.path }.ask(&question("CHECK", attachment(request).members())).map(drop)
+        let agent = Agent { socket: &socket, path: &request.path };
+        let response = agent.ask(&question("CHECK", attachment(request).members()))?;
+        compare_address(&response, &recorded_addresses(request)?, &request.ifname)
+    }
+
+    /// Makes the daemon ask for the address in prevResult, if it has no valid lease. For `cnm repair --watch`, it does
+    /// not wait for a server.
+    fn repair(&self, request: &Request) -> Result<(), Error> {
+        let (conf, socket, recorded) = (Conf::parse(request)?, socket(request)?, recorded_addresses(request)?);
+        let ip = recorded.first().ok_or_else(|| Error::config("prevResult has no IPv4 address"))?;
+
+        let mut members = client_members(request, &conf)?;
+        members.push(("address".into(), ip.address.to_string().into()));
+        members.extend(ip.gateway.map(|gateway| ("gateway".into(), gateway.to_string().into())));
+        members.push(("wait".into(), (!request.is_host_only()).into()));
+        let response = Agent { socket: &socket, path: &request.path }.ask(&question("REPAIR", members))?;
+        compare_address(&response, &recorded, &request.ifname)
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
@@ -115,6 +184,10 @@ impl Plugin for Dhcp {
         Conf::parse(request)?;
         let agent = Agent { socket: &socket, path: &request.path };
         // It is started by the first ADD. If another program answers, ADD would fail.
-        if agent.may_have_leases() { agent.ask(&question("STATUS", [])).map(drop) } else { Ok(()) }
+        if !agent.may_have_leases() {
+            return Ok(());
+        }
+        let network = request.asks_for_all_problems().then(|| ("network".to_owned(), request.network.as_str().into()));
+        agent.ask(&question("STATUS", network)).map(drop)
     }
 }

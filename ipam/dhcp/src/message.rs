@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
 use model::Mac;
 use smoltcp::phy::ChecksumCapabilities;
@@ -21,6 +22,7 @@ pub(crate) const DOMAIN_NAME: u8 = 15;
 pub(crate) const STATIC_ROUTES: u8 = 33;
 pub(crate) const REQUESTED_ADDRESS: u8 = 50;
 pub(crate) const LEASE_TIME: u8 = 51;
+const OVERLOAD: u8 = 52;
 pub(crate) const MESSAGE_TYPE: u8 = 53;
 pub(crate) const SERVER: u8 = 54;
 pub(crate) const WANTED_OPTIONS: u8 = 55;
@@ -36,6 +38,8 @@ const MAGIC_NUMBER: u32 = 0x6382_5363;
 const HEADER: usize = 240;
 /// Some servers and relays ignore shorter messages (RFC 1542, section 2.1).
 const MIN_LENGTH: usize = 300;
+/// The fields `file` and `sname` in the order in which they continue the options, each with its bit in option 52.
+const OVERLOADED_FIELDS: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 const IP_HEADER: usize = 20;
 const UDP_HEADER: usize = 8;
 
@@ -119,6 +123,8 @@ pub(crate) struct ServerMessage {
     pub(crate) kind: Kind,
     /// The address that the server gives to the client.
     pub(crate) address: Ipv4Addr,
+    /// The source address of the packet: the server, or a relay.
+    pub(crate) sender: Ipv4Addr,
     pub(crate) options: Options,
 }
 
@@ -135,23 +141,42 @@ impl ServerMessage {
         {
             return None;
         }
+
         let mut options = Options::new();
-        for DhcpOption { kind, data } in message.options() {
-            // A long value is divided into several options (RFC 3396).
-            options.entry(kind).or_default().extend_from_slice(data);
+        read_options(udp.payload().get(HEADER..)?, &mut options);
+        let overload = options.remove(&OVERLOAD).and_then(|value| value.first().copied()).unwrap_or_default();
+        for (_, field) in OVERLOADED_FIELDS.into_iter().filter(|(bit, _)| overload & bit != 0) {
+            read_options(&udp.payload()[field], &mut options);
         }
+
         let kind = match options.get(&MESSAGE_TYPE)?[..] {
             [2] => Kind::Offer,
             [5] => Kind::Ack,
             [6] => Kind::Nak,
             _ => return None,
         };
-        Some(Self { kind, address: message.your_ip(), options })
+        Some(Self { kind, address: message.your_ip(), sender: ip.src_addr(), options })
     }
 
     /// The server's address (option 54).
     pub(crate) fn server(&self) -> Option<Ipv4Addr> {
         addresses(self.options.get(&SERVER)?).next()
+    }
+}
+
+/// Adds the options in a field of a message, up to the end option or the first incomplete one.
+fn read_options(mut field: &[u8], options: &mut Options) {
+    loop {
+        field = match field {
+            [0, rest @ ..] => rest,
+            [number @ 1..=254, length, rest @ ..] if rest.len() >= usize::from(*length) => {
+                let (value, rest) = rest.split_at(usize::from(*length));
+                // A long value is divided into several options (RFC 3396).
+                options.entry(*number).or_default().extend_from_slice(value);
+                rest
+            }
+            _ => return,
+        };
     }
 }
 
@@ -188,6 +213,22 @@ mod tests {
         assert_eq!(bytes[28..34], mac.0);
         assert_eq!(bytes[236..253], [99, 130, 83, 99, 53, 1, 1, 12, 3, b'w', b'e', b'b', 61, 2, 0, 1, 255]);
         assert_eq!(ServerMessage::parse(&packet, 0x0102_0304), None, "it is not from a server");
+    }
+
+    #[test]
+    fn options_continue_in_the_fields_that_option_52_names() {
+        for (overload, domain) in [(0, "a"), (1, "ab"), (2, "ac"), (3, "abc")] {
+            let options = &Options::from([(DOMAIN_NAME, b"a".to_vec()), (OVERLOAD, vec![overload])]);
+            let mac = Mac([2; 6]);
+            let message = ClientMessage { kind: Kind::Ack, id: 1, seconds: 0, mac, address: None, to: None, options };
+            let mut packet = message.to_packet();
+            UdpPacket::new_unchecked(&mut packet[IP_HEADER..]).set_dst_port(DHCP_CLIENT_PORT);
+            let bytes = &mut packet[IP_HEADER + UDP_HEADER..];
+            bytes[0] = 2;
+            bytes[108..113].copy_from_slice(&[0, DOMAIN_NAME, 1, b'b', 255]);
+            bytes[44..49].copy_from_slice(&[DOMAIN_NAME, 1, b'c', DOMAIN_NAME, 99]);
+            assert_eq!(ServerMessage::parse(&packet, 1).unwrap().options[&DOMAIN_NAME], domain.as_bytes());
+        }
     }
 
     #[test]

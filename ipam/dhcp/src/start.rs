@@ -55,7 +55,8 @@ impl Agent<'_> {
             || fs::read_dir(leases_folder(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
     }
 
-    fn connect(&self) -> io::Result<UnixStream> {
+    /// Connects to the process. Starts it if it does not run.
+    pub(crate) fn connect(&self) -> io::Result<UnixStream> {
         match UnixStream::connect(self.socket) {
             Err(error) if is_absent(&error) => {}
             other => return other,

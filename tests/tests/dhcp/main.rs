@@ -2,6 +2,7 @@
 //! router.
 
 mod own;
+mod server;
 
 use cnm_tests::{Conf, Host, Lan, Running};
 

@@ -1,6 +1,10 @@
 //! The reference plugin needs a daemon that something else starts, and loses its leases with it.
 
 mod crash;
+mod options;
+mod renewal;
+mod scripted;
+mod state;
 
 use cnm_tests::{Host, Lan, Running, Sandbox, eventually};
 use nix::sys::signal::{Signal, kill};

@@ -1,4 +1,4 @@
-//! Sockets for IPv4 packets on a link that has no address yet (packet(7)).
+//! The socket of a DHCP client, on a link that may have no address (packet(7)).
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use model::{KernelError, Mac, Netns};
 use nix::errno::Errno;
-use nix::libc::{self, c_int, sockaddr_ll, socklen_t};
+use nix::libc::{self, c_int, sock_filter, sock_fprog, sockaddr_ll, socklen_t};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::Linux;
@@ -15,9 +15,31 @@ use crate::Linux;
 const IPV4: u16 = (libc::ETH_P_IP as u16).to_be();
 const ADDRESS_LENGTH: socklen_t = size_of::<sockaddr_ll>() as socklen_t;
 
-/// A socket that sends and receives complete IPv4 packets on one link.
+/// A classic BPF program that accepts IPv4 packets for UDP port 68. Its offsets begin at the IP header.
+const FILTER: [sock_filter; 9] = {
+    use libc::{BPF_ABS, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
+    [
+        instruction(BPF_LD | BPF_H | BPF_ABS, (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL).cast_unsigned(), 0),
+        instruction(BPF_JMP | BPF_JEQ, libc::ETH_P_IP.cast_unsigned(), 6),
+        instruction(BPF_LD | BPF_B | BPF_ABS, 9, 0),
+        instruction(BPF_JMP | BPF_JEQ, libc::IPPROTO_UDP.cast_unsigned(), 4),
+        // The destination port is two bytes behind the IP header.
+        instruction(BPF_LDX | BPF_B | BPF_MSH, 0, 0),
+        instruction(BPF_LD | BPF_H | BPF_IND, 2, 0),
+        instruction(BPF_JMP | BPF_JEQ, 68, 1),
+        instruction(BPF_RET, u32::MAX, 0),
+        instruction(BPF_RET, 0, 0),
+    ]
+};
+
+/// An instruction of BPF. A comparison that fails skips `skipped` instructions.
+const fn instruction(code: u32, k: u32, skipped: u8) -> sock_filter {
+    sock_filter { code: code as u16, jt: 0, jf: skipped, k }
+}
+
+/// A socket that sends complete IPv4 packets on one link, and receives those for DHCP clients.
 #[derive(Debug)]
-pub struct PacketSocket {
+pub struct DhcpSocket {
     socket: OwnedFd,
     link: c_int,
 }
@@ -27,13 +49,13 @@ impl Linux {
     ///
     /// # Errors
     /// When the link does not exist, or without `CAP_NET_RAW`.
-    pub fn open_packet_socket(&mut self, netns: Netns, link: u32) -> Result<PacketSocket, KernelError> {
-        let opened = self.sockets.run_in(netns, || PacketSocket::open(link.cast_signed()))?;
+    pub fn open_dhcp_socket(&mut self, netns: Netns, link: u32) -> Result<DhcpSocket, KernelError> {
+        let opened = self.sockets.run_in(netns, || DhcpSocket::open(link.cast_signed()))?;
         opened.map_err(|error| KernelError::io(format!("open a packet socket for link {link} {netns}"), &error))
     }
 }
 
-impl PacketSocket {
+impl DhcpSocket {
     fn open(link: c_int) -> io::Result<Self> {
         let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // Protocol 0: it receives nothing before it is bound to the link.
@@ -41,7 +63,17 @@ impl PacketSocket {
         let descriptor = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
         // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
         let socket = Self { socket: unsafe { OwnedFd::from_raw_fd(descriptor) }, link };
-        let address = socket.address(Mac([0; 6]));
+
+        let mut filter = FILTER;
+        let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+        let (value, length) = ((&raw const program).cast(), size_of::<sock_fprog>() as socklen_t);
+        // SAFETY: the pointers and lengths describe `program` and `filter`, which outlive the call.
+        Errno::result(unsafe {
+            libc::setsockopt(descriptor, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
+        })?;
+
+        // On a port of a bridge, only sockets for all protocols receive packets.
+        let address = sockaddr_ll { sll_protocol: (libc::ETH_P_ALL as u16).to_be(), ..socket.address(Mac([0; 6])) };
         // SAFETY: the pointer and the length describe `address`, which outlives the call.
         Errno::result(unsafe { libc::bind(descriptor, (&raw const address).cast(), ADDRESS_LENGTH) })?;
         Ok(socket)

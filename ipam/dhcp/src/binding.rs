@@ -1,0 +1,235 @@
+//! What a DHCP server has assigned: an address, and the options with its subnet, routes, DNS servers and times.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use cni::{AddResult, Dns, Ip, Route};
+use ipnet::{IpNet, Ipv4Net};
+use model::is_domain_name;
+
+use crate::message::{
+    CLASSLESS_ROUTES, DOMAIN_NAME, LEASE_TIME, NAME_SERVERS, Options, REBINDING_TIME, RENEWAL_TIME, ROUTERS,
+    STATIC_ROUTES, SUBNET_MASK, addresses,
+};
+
+/// The duration of a lease whose server does not send it, in seconds, as in the reference plugin.
+const DEFAULT_DURATION: i64 = 3600;
+/// The shortest time between two renewals, in seconds, whatever the server says.
+const MIN_RENEWAL: i64 = 2;
+/// `RT_SCOPE_LINK`
+const SCOPE_LINK: u8 = 253;
+
+/// An address with its options ("binding" in RFC 2131).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Binding {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) options: Options,
+}
+
+impl Binding {
+    /// The binding that an interface with this address and gateway must have had.
+    pub(crate) fn assumed(net: Ipv4Net, gateway: Option<Ipv4Addr>) -> Self {
+        let mut options = Options::from([(SUBNET_MASK, net.netmask().octets().to_vec())]);
+        options.extend(gateway.map(|gateway| (ROUTERS, gateway.octets().to_vec())));
+        Self { address: net.addr(), options }
+    }
+
+    fn seconds(&self, option: u8) -> Option<i64> {
+        let bytes: [u8; 4] = self.options.get(&option)?[..].try_into().ok()?;
+        Some(u32::from_be_bytes(bytes).into())
+    }
+
+    /// How long the address may be used, in seconds.
+    pub(crate) fn duration(&self) -> i64 {
+        self.seconds(LEASE_TIME).unwrap_or(DEFAULT_DURATION).max(2 * MIN_RENEWAL)
+    }
+
+    /// After how many seconds the client asks any server to extend the lease (T2).
+    pub(crate) fn rebinding_time(&self) -> i64 {
+        let duration = self.duration();
+        self.seconds(REBINDING_TIME).filter(|time| *time < duration).unwrap_or(duration * 85 / 100).max(MIN_RENEWAL)
+    }
+
+    /// After how many seconds the client asks its server to extend the lease (T1).
+    pub(crate) fn renewal_time(&self) -> i64 {
+        let duration = self.duration();
+        let time = self.seconds(RENEWAL_TIME).filter(|time| *time < duration).unwrap_or(duration / 2);
+        time.clamp(MIN_RENEWAL, self.rebinding_time())
+    }
+
+    fn addresses(&self, option: u8) -> impl Iterator<Item = Ipv4Addr> + '_ {
+        addresses(self.value(option))
+    }
+
+    fn value(&self, option: u8) -> &[u8] {
+        self.options.get(&option).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Whether the server has sent the subnet mask.
+    pub(crate) fn has_subnet(&self) -> bool {
+        self.value(SUBNET_MASK).len() == 4
+    }
+
+    /// The address with its prefix length.
+    pub(crate) fn net(&self) -> IpNet {
+        let net = self.addresses(SUBNET_MASK).next().and_then(|mask| Ipv4Net::with_netmask(self.address, mask).ok());
+        net.unwrap_or_else(|| self.address.into()).into()
+    }
+
+    pub(crate) fn gateway(&self) -> Option<IpAddr> {
+        self.addresses(ROUTERS).next().map(IpAddr::from)
+    }
+
+    pub(crate) fn name_servers(&self) -> Vec<IpAddr> {
+        self.addresses(NAME_SERVERS).map(IpAddr::from).collect()
+    }
+
+    /// Whether an interface has the same address and routes with both bindings.
+    pub(crate) fn configures_like(&self, other: &Self) -> bool {
+        (self.net(), self.gateway(), self.routes()) == (other.net(), other.gateway(), other.routes())
+    }
+
+    /// The result of ADD. `priority` is the metric of the routes.
+    pub(crate) fn result(&self, priority: u32) -> AddResult {
+        // Some servers list several domains. Runtimes copy them into resolv.conf, so they must be valid.
+        let domains = String::from_utf8_lossy(self.value(DOMAIN_NAME));
+        let domains = domains.split([' ', '\0']).map(|domain| domain.trim_end_matches('.'));
+        let search: Vec<String> = domains.filter(|domain| is_domain_name(domain)).map(str::to_owned).collect();
+
+        AddResult {
+            ips: vec![Ip { address: self.net(), gateway: self.gateway(), interface: None }],
+            routes: self.routes().into_iter().map(|route| Route { priority, ..route }).collect(),
+            dns: Dns {
+                nameservers: self.name_servers().iter().map(ToString::to_string).collect(),
+                domain: search.first().cloned().unwrap_or_default(),
+                search,
+                ..Dns::default()
+            },
+            ..AddResult::default()
+        }
+    }
+
+    /// The routes. Classless routes replace all others (RFC 3442).
+    pub(crate) fn routes(&self) -> Vec<Route> {
+        let classless = usable_routes(parse_classless_routes(self.value(CLASSLESS_ROUTES)), self.net());
+        if !classless.is_empty() {
+            return classless;
+        }
+
+        let pairs = self.value(STATIC_ROUTES).chunks_exact(8).map(|pair| addresses(pair).collect::<Vec<_>>());
+        let mut routes: Vec<Route> =
+            pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
+        routes.extend(self.gateway().map(|gateway| Route::new(Ipv4Net::default().into(), Some(gateway))));
+        routes
+    }
+}
+
+/// Parses option 121: for each route the prefix length, as many bytes of the destination as it needs, and the router.
+fn parse_classless_routes(mut value: &[u8]) -> Vec<Route> {
+    let mut routes = Vec::new();
+    while let Some((&length, rest)) = value.split_first() {
+        let significant = usize::from(length.div_ceil(8));
+        if length > 32 || rest.len() < significant + 4 {
+            break;
+        }
+        let mut destination = [0; 4];
+        destination[..significant].copy_from_slice(&rest[..significant]);
+        let router = addresses(&rest[significant..significant + 4]).next().unwrap_or(Ipv4Addr::UNSPECIFIED);
+        value = &rest[significant + 4..];
+
+        let Ok(net) = Ipv4Net::new(destination.into(), length) else { break };
+        let gateway = Some(IpAddr::from(router)).filter(|router| !router.is_unspecified());
+        // Without a router, the destination is on the link.
+        let scope = gateway.is_none().then_some(SCOPE_LINK);
+        let route = Route { scope, ..Route::new(net.trunc().into(), gateway) };
+        if !routes.contains(&route) {
+            routes.push(route);
+        }
+    }
+    routes
+}
+
+/// The routes that the kernel accepts, in an order in which it does: a router must be in the subnet, or have a route
+/// on the link already.
+fn usable_routes(routes: Vec<Route>, subnet: IpNet) -> Vec<Route> {
+    let (mut usable, mut indirect): (Vec<Route>, Vec<Route>) =
+        routes.into_iter().partition(|route| route.gw.is_none_or(|router| subnet.contains(&router)));
+    let is_on_link = |router| usable.iter().any(|route| route.gw.is_none() && route.dst.contains(&router));
+    indirect.retain(|route| route.gw.is_some_and(is_on_link));
+    usable.extend(indirect);
+    usable
+}
+
+/// The network of an address by its class, as option 33 has it. `None` for multicast addresses.
+fn classful_network(address: Ipv4Addr) -> Option<IpNet> {
+    let length = match address.octets()[0] {
+        0..=127 => 8,
+        128..=191 => 16,
+        192..=223 => 24,
+        _ => return None,
+    };
+    Ipv4Net::new(address, length).ok().map(|net| net.trunc().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MASK: (u8, &[u8]) = (SUBNET_MASK, &[255, 255, 255, 0]);
+    const ROUTER: (u8, &[u8]) = (ROUTERS, &[192, 168, 7, 1, 192, 168, 7, 2]);
+
+    fn binding(options: &[(u8, &[u8])]) -> Binding {
+        let options = options.iter().map(|(option, value)| (*option, value.to_vec())).collect();
+        Binding { address: Ipv4Addr::new(192, 168, 7, 20), options }
+    }
+
+    fn routes(options: &[(u8, &[u8])]) -> Vec<String> {
+        let text = |route: Route| match (route.gw, route.scope) {
+            (Some(gateway), None) => format!("{} via {gateway}", route.dst),
+            (None, Some(SCOPE_LINK)) => format!("{} on the link", route.dst),
+            other => panic!("{other:?}"),
+        };
+        binding(options).routes().into_iter().map(text).collect()
+    }
+
+    #[test]
+    fn the_result_has_the_settings_of_the_server() {
+        let dns: (u8, &[u8]) = (NAME_SERVERS, &[192, 168, 7, 1, 192, 168, 7, 53]);
+        let result = binding(&[MASK, ROUTER, dns, (DOMAIN_NAME, b"home a\nb lab.example.\0")]).result(0);
+        assert_eq!(result.ips[0].address.to_string(), "192.168.7.20/24");
+        assert_eq!(result.ips[0].gateway, Some(Ipv4Addr::new(192, 168, 7, 1).into()));
+        assert_eq!((result.dns.nameservers.len(), result.dns.domain.as_str()), (2, "home"));
+        assert_eq!(result.dns.search, ["home", "lab.example"]);
+    }
+
+    #[test]
+    fn classless_routes_replace_the_others() {
+        let old: (u8, &[u8]) = (STATIC_ROUTES, &[10, 1, 2, 3, 192, 168, 7, 9]);
+        assert_eq!(routes(&[MASK, ROUTER, old]), ["10.0.0.0/8 via 192.168.7.9", "0.0.0.0/0 via 192.168.7.1"]);
+        let new: (u8, &[u8]) = (CLASSLESS_ROUTES, &[0, 192, 168, 7, 3, 12, 172, 16, 0, 0, 0, 0]);
+        assert_eq!(routes(&[MASK, ROUTER, old, new]), ["0.0.0.0/0 via 192.168.7.3", "172.16.0.0/12 on the link"]);
+        let cut: (u8, &[u8]) = (CLASSLESS_ROUTES, &[24, 10, 1]);
+        assert_eq!(routes(&[MASK, ROUTER, cut]), ["0.0.0.0/0 via 192.168.7.1"]);
+    }
+
+    #[test]
+    fn a_route_that_the_kernel_would_refuse_costs_only_that_route() {
+        let (default, on_link, unreachable) = ([0, 10, 0, 0, 1], [8, 10, 0, 0, 0, 0], [8, 11, 12, 0, 0, 1]);
+        let value = [&default[..], &on_link, &unreachable, &on_link].concat();
+        assert_eq!(routes(&[MASK, (CLASSLESS_ROUTES, &value)]), ["10.0.0.0/8 on the link", "0.0.0.0/0 via 10.0.0.1"]);
+    }
+
+    #[test]
+    fn times_follow_from_the_duration_and_are_in_order() {
+        let times = |seconds: &[u8]| {
+            let options = [LEASE_TIME, RENEWAL_TIME, REBINDING_TIME].into_iter().zip(seconds);
+            let options = options.map(|(option, time)| (option, vec![0, 0, 0, *time])).collect();
+            let binding = Binding { options, ..binding(&[]) };
+            (binding.renewal_time(), binding.rebinding_time(), binding.duration())
+        };
+        assert_eq!(times(&[]), (1800, 3060, 3600));
+        assert_eq!(times(&[100]), (50, 85, 100));
+        assert_eq!(times(&[100, 7, 9]), (7, 9, 100));
+        assert_eq!(times(&[100, 200, 200]), (50, 85, 100));
+        assert_eq!(times(&[0, 0, 0]), (2, 2, 4));
+    }
+}

@@ -1,0 +1,63 @@
+//! The clock of leases, and the back-off after failures.
+
+use std::time::SystemTime;
+
+use nix::time::{ClockId, clock_gettime};
+use system::log;
+
+/// The log repeats a lasting failure after this time, in seconds.
+const LOG_INTERVAL: i64 = 600;
+
+/// Seconds since the boot. Unlike `Instant`, they go on during a suspend. Unlike the time of day, nobody can set them.
+pub(crate) fn now() -> i64 {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec())
+}
+
+/// The time of the boot, in seconds since 1970. It changes when the clock is set.
+pub(crate) fn boot_time() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - now()
+}
+
+/// Consecutive failures of one task.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Backoff {
+    failures: u32,
+    /// When the log has last reported them.
+    logged: Option<i64>,
+    /// The last failure.
+    pub(crate) reason: Option<String>,
+}
+
+impl Backoff {
+    /// Records and logs a failure. Returns the time of the next attempt: in 2, 4, 8, … `max_pause` seconds.
+    pub(crate) fn fail(&mut self, subject: &str, reason: String, max_pause: i64) -> i64 {
+        if self.logged.is_none_or(|logged| now() - logged >= LOG_INTERVAL) {
+            log::warn(format!("{subject}: {reason}; trying again"));
+            self.logged = Some(now());
+        }
+        self.reason = Some(reason);
+        self.failures += 1;
+        now() + (1 << self.failures.min(20)).min(max_pause).max(1)
+    }
+
+    /// Forgets the failures. Returns whether there was one.
+    pub(crate) fn reset(&mut self) -> bool {
+        std::mem::take(self).failures > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_doubles_up_to_its_limit() {
+        let mut backoff = Backoff::default();
+        for pause in [2, 4, 8, 16, 32].into_iter().chain([62; 70]) {
+            let before = now();
+            let next = backoff.fail("eth0", "no answer".into(), 62);
+            assert!((before + pause..=now() + pause).contains(&next), "{pause}");
+        }
+        assert!(backoff.reset() && !backoff.reset());
+    }
+}

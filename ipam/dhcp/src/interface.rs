@@ -1,0 +1,149 @@
+//! The container's interface: opens its DHCP client, and changes its address and routes when the lease changes.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+
+use cni::{Code, Error};
+use linux::{Linux, Sandbox};
+use model::errno::{EADDRNOTAVAIL, EEXIST, ESRCH};
+use model::{Address, Change, Family, Kernel, Link, LinkName, Mac, Netns, Route, SourceRule};
+use system::log;
+
+use crate::binding::Binding;
+use crate::client::Client;
+use crate::lease::Former;
+use crate::message::Options;
+use crate::routes::{TABLE_MAIN, Transition, is_of, is_same, is_subnet_route};
+
+/// An interface in a sandbox.
+pub(crate) struct Interface {
+    linux: Linux,
+    link: Link,
+    /// The MAC address by which the server knows the client.
+    mac: Mac,
+}
+
+impl Interface {
+    /// Finds an interface by its index, because it may be renamed. `known` is what [`Interface::identity`] has
+    /// returned; without it, the name is used.
+    pub(crate) fn open(netns: &File, ifname: &str, known: Option<(u32, Mac)>) -> Result<Self, Error> {
+        let path = format!("/proc/thread-self/fd/{}", netns.as_raw_fd());
+        let sandbox = Sandbox::open(&path, false).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
+        let mut linux = Linux::open(Some(sandbox))?;
+
+        let name = known.map_or_else(|| LinkName::Name(ifname.to_owned()), |(index, _)| LinkName::Index(index));
+        let link = linux.link(Netns::Sandbox, &name)?;
+        let link = link.ok_or_else(|| Error::internal(format!("there is no interface {ifname} in the sandbox")))?;
+        // KubeVirt renames the interface, and gives its MAC address to the virtual machine.
+        let mac = known.filter(|_| link.name != ifname).map(|(_, mac)| mac).or(link.mac).unwrap_or(Mac([0; 6]));
+        Ok(Self { linux, link, mac })
+    }
+
+    /// The index, and the MAC address of the client.
+    pub(crate) const fn identity(&self) -> (u32, Mac) {
+        (self.link.index, self.mac)
+    }
+
+    pub(crate) fn bring_up(&mut self) -> Result<(), Error> {
+        if self.link.up { Ok(()) } else { self.apply(Change::Up(self.name(), true), &[]) }
+    }
+
+    /// Opens the DHCP client. It needs only one file descriptor while it waits.
+    pub(crate) fn into_client(mut self, options: &Options) -> Result<Client<'_>, Error> {
+        let [_, _, a, b, c, d] = self.linux.random_mac().0;
+        let socket = self.linux.open_dhcp_socket(Netns::Sandbox, self.link.index)?;
+        Ok(Client { socket, mac: self.mac, id: u32::from_be_bytes([a, b, c, d]), options, cancelled: None })
+    }
+
+    /// Reads what the interface has with this binding.
+    pub(crate) fn read(&mut self, binding: &Binding) -> Result<Former, Error> {
+        let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
+        Ok(Former { binding: binding.clone(), routes: has_address.then(|| self.routes()).transpose()? })
+    }
+
+    /// Deletes the address of a binding, if the interface has it.
+    pub(crate) fn delete_address(&mut self, binding: &Binding) -> Result<(), Error> {
+        self.apply(Change::DeleteAddress(self.name(), Address::new(binding.net(), false)), &[EADDRNOTAVAIL])
+    }
+
+    /// Replaces the `former` address and routes by those of a binding. It can be repeated after a failure.
+    pub(crate) fn configure(&mut self, former: &Former, to: &Binding, priority: u32) -> Result<(), Error> {
+        let Former { binding: from, routes: Some(routes) } = former else { return Ok(()) };
+        if from.net() != to.net() {
+            // First, because the kernel deletes all addresses of a subnet with the oldest one.
+            self.delete_address(from)?;
+        }
+        self.apply(Change::AddAddress(self.name(), Address::new(to.net(), false)), &[EEXIST])?;
+
+        let link = self.link.index;
+        let mut rivals = self.linux.default_routes(Netns::Sandbox)?;
+        rivals.retain(|rival| rival.family == Family::V4 && rival.link != link);
+        self.replace_routes(&Transition { from, to, routes, link, priority, rivals: &rivals })?;
+        self.replace_source_rules(from, to)?;
+
+        // Setting the MAC address makes the kernel announce the address. Ignore errors: ipvlan cannot do that.
+        if let Some(mac) = self.link.mac {
+            let _ = self.apply(Change::Mac(self.name(), mac), &[]);
+        }
+        Ok(())
+    }
+
+    fn replace_routes(&mut self, transition: &Transition<'_>) -> Result<(), Error> {
+        let mut wanted = [transition.routes_of_lease(), transition.other_routes()].concat();
+        // A gateway needs a route on the link.
+        wanted.sort_by_key(|route| route.gateway.is_some());
+
+        let existing = self.routes()?;
+        let mut outcome = Ok(());
+        for route in wanted.iter().filter(|route| !existing.iter().any(|other| is_same(route, other))) {
+            match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
+                Ok(()) => {}
+                Err(error) if is_of(route, transition.to) => outcome = Err(error),
+                // Its gateway is not in the new subnet.
+                Err(error) => log::warn(format!("a route of {} is lost: {error}", transition.from.address)),
+            }
+        }
+
+        // `sbr` has moved the route to the subnet out of the main table. The kernel has created it there again.
+        let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
+        for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same(route, other))) {
+            let is_moved =
+                has_subnet_route && is_subnet_route(&route, transition.to) && route.table == Some(TABLE_MAIN);
+            let is_replaced = transition.routes.iter().any(|old| is_same(old, &route));
+            if is_moved || is_replaced {
+                self.apply(Change::DeleteRoute(route), &[ESRCH])?;
+            }
+        }
+        outcome
+    }
+
+    /// Lets the routing rules of `sbr` select the new address.
+    fn replace_source_rules(&mut self, from: &Binding, to: &Binding) -> Result<(), Error> {
+        if from.address == to.address {
+            return Ok(());
+        }
+        for rule in self.linux.source_rules()?.into_iter().filter(|rule| rule.source == from.address) {
+            self.apply(Change::AddSourceRule(SourceRule { source: to.address.into(), table: rule.table }), &[EEXIST])?;
+            self.apply(Change::DeleteSourceRule(rule), &[])?;
+        }
+        Ok(())
+    }
+
+    /// The IPv4 routes.
+    fn routes(&mut self) -> Result<Vec<Route>, Error> {
+        let mut routes = self.linux.routes(Netns::Sandbox, self.link.index)?;
+        routes.retain(|route| route.dst.addr().is_ipv4());
+        Ok(routes)
+    }
+
+    const fn name(&self) -> LinkName {
+        LinkName::Index(self.link.index)
+    }
+
+    fn apply(&mut self, change: Change, ignored: &[i32]) -> Result<(), Error> {
+        match self.linux.apply(Netns::Sandbox, &[change]).pop() {
+            Some(Err(error)) if !ignored.contains(&error.errno) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! The daemon's table of leases, and the requests that read and change it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cni::json::Node;
+use cni::{AddResult, Code, Error};
+use ipnet::IpNet;
+use model::Mac;
+use system::log;
+
+use crate::binding::Binding;
+use crate::client::{Ack, explain};
+use crate::clock::now;
+use crate::interface::Interface;
+use crate::lease::{Attachment, Lease, State, parse_options};
+use crate::message::{CLIENT_ID, Options};
+use crate::renewal::Renewal;
+use crate::settings::Settings;
+use crate::store;
+
+/// CHECK found a difference.
+pub(crate) const DRIFT: Code = Code::Other(100);
+
+/// The place for the lease of an attachment.
+#[derive(Debug, Default)]
+struct Slot {
+    /// Locked by the thread that changes the lease, also while it waits for a server.
+    writer: Mutex<()>,
+    /// Locked only to copy or replace it, so CHECK does not wait for a server.
+    renewal: Mutex<Option<Renewal>>,
+    /// Set while a request waits for `writer`. It cancels the exchange in the background.
+    is_wanted: AtomicBool,
+}
+
+impl Slot {
+    fn get(&self) -> Option<Renewal> {
+        locked(&self.renewal).clone()
+    }
+
+    fn set(&self, renewal: Renewal) {
+        *locked(&self.renewal) = Some(renewal);
+    }
+}
+
+/// The sandbox and the client that a request names.
+struct Target {
+    attachment: Attachment,
+    path: String,
+    netns: File,
+    inode: u64,
+    sent: Options,
+    priority: u32,
+}
+
+/// All leases of the daemon.
+pub(crate) struct Leases {
+    pub(crate) settings: Settings,
+    /// How many file descriptors may keep network namespaces. Further leases open theirs when they need it.
+    max_open_netns: u64,
+    slots: Mutex<BTreeMap<Attachment, Arc<Slot>>>,
+}
+
+/// Locks a mutex, also if a thread has panicked while it held it: each value is complete at all times.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Leases {
+    /// Takes over the leases of an earlier daemon.
+    pub(crate) fn open(settings: Settings, max_open_netns: u64) -> Self {
+        let leases = Self { settings, max_open_netns, slots: Mutex::default() };
+        for lease in store::read_all(&leases.settings.socket) {
+            let attachment = lease.attachment.clone();
+            if leases.settings.has_container_ended(&lease) {
+                log::info(format!("{} is given up: its container has ended", lease.binding.address));
+                let _ = store::remove(&leases.settings.socket, &attachment);
+                continue;
+            }
+            let netns = leases.settings.open_netns_of(&lease).ok().and_then(|netns| leases.keep_open(netns));
+            leases.write(&attachment, |slot| slot.set(Renewal::new(lease, netns)));
+        }
+        leases
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        locked(&self.slots).is_empty()
+    }
+
+    /// Returns the file if descriptors are plentiful. The kernel assigns the lowest free number.
+    fn keep_open(&self, netns: File) -> Option<File> {
+        (u64::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
+    }
+
+    /// Changes the slot of an attachment for a request, which takes precedence over the work in the background.
+    fn write<T>(&self, attachment: &Attachment, change: impl FnOnce(&Slot) -> T) -> T {
+        let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
+        slot.is_wanted.store(true, Ordering::SeqCst);
+        let writer = locked(&slot.writer);
+        slot.is_wanted.store(false, Ordering::SeqCst);
+        let outcome = change(&slot);
+
+        drop(writer);
+        self.remove_if_unused(attachment, slot);
+        outcome
+    }
+
+    /// Forgets a slot that has no lease, unless another thread waits for it.
+    fn remove_if_unused(&self, attachment: &Attachment, slot: Arc<Slot>) {
+        let mut slots = locked(&self.slots);
+        drop(slot);
+        if slots.get(attachment).is_some_and(|slot| Arc::strong_count(slot) == 1 && locked(&slot.renewal).is_none()) {
+            slots.remove(attachment);
+        }
+    }
+
+    /// What `select` returns for the leases.
+    pub(crate) fn select<T>(&self, select: impl Fn(&Renewal) -> Option<T>) -> Vec<T> {
+        locked(&self.slots).values().filter_map(|slot| select(locked(&slot.renewal).as_ref()?)).collect()
+    }
+
+    /// ADD: gets an address from a server.
+    pub(crate) fn add(&self, request: &Node<'_>) -> Result<AddResult, Error> {
+        let target = self.open_target(request)?;
+        self.write(&target.attachment.clone(), |slot| {
+            let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
+            interface.bring_up()?;
+            let link = interface.identity();
+
+            let earlier = slot.get().map(|renewal| renewal.lease).filter(|lease| lease.inode == target.inode);
+            let ack = match earlier {
+                // A second ADD, for example after a plugin was killed.
+                Some(lease) if lease.is_valid() => {
+                    Ack { binding: lease.binding, server: lease.server, since: lease.since }
+                }
+                earlier => self.acquire(interface, &target, earlier.map(|lease| lease.binding.address))?,
+            };
+
+            let mut renewal = self.new_renewal(target, link, State::Bound, ack);
+            if let Err(error) = store::save(&self.settings.socket, &renewal.lease) {
+                if slot.get().is_none() {
+                    let _ = renewal.release(&self.settings);
+                }
+                return Err(error);
+            }
+            let result = renewal.lease.binding.result(0);
+            slot.set(renewal);
+            Ok(result)
+        })
+    }
+
+    fn open_target(&self, request: &Node<'_>) -> Result<Target, Error> {
+        let attachment = Attachment::parse(request)?;
+        let path = request.required_text("netns")?.to_owned();
+        let opened = self.settings.open_netns(&path);
+        let (netns, inode) = opened
+            .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
+
+        let mut sent = parse_options(request, "options")?;
+        sent.entry(CLIENT_ID).or_insert_with(|| attachment.client_id());
+        let priority = request.number("priority", 0..=u32::MAX)?.unwrap_or_default();
+        Ok(Target { attachment, path, netns, inode, sent, priority })
+    }
+
+    fn acquire(&self, interface: Interface, target: &Target, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
+        let (client, limits) = (interface.into_client(&target.sent)?, self.settings.limits);
+        let ack = client.acquire(wanted, limits).map_err(|error| explain(&error, &target.attachment.ifname, limits))?;
+        if !ack.binding.has_subnet() {
+            let _ = client.release(ack.binding.address, ack.server);
+            return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK")
+                .with_details("the server must send it; without \"request\" in ipam, it is asked for"));
+        }
+        Ok(ack)
+    }
+
+    fn new_renewal(&self, target: Target, link: (u32, Mac), state: State, ack: Ack) -> Renewal {
+        let (Target { attachment, path, netns, inode, sent, priority }, Ack { binding, server, since }) = (target, ack);
+        let lease = Lease {
+            attachment,
+            netns: path,
+            inode,
+            link: Some(link),
+            priority,
+            sent,
+            state,
+            binding,
+            server,
+            since,
+            has_changed: false,
+            former: None,
+        };
+        Renewal::new(lease, self.keep_open(netns))
+    }
+
+    /// CHECK: returns the address if the container can use it. It does not wait for a server.
+    pub(crate) fn check(&self, attachment: &Attachment) -> Result<Ipv4Addr, Error> {
+        let Some(renewal) = self.get(attachment) else {
+            let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
+            let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
+            let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
+            return Err(Error::new(DRIFT, msg + &cause).with_details("`cnm repair` asks the server for it again"));
+        };
+        match renewal.problem() {
+            Some(problem) => Err(Error::new(DRIFT, format!("dhcp: {problem}"))),
+            None => Ok(renewal.lease.binding.address),
+        }
+    }
+
+    fn get(&self, attachment: &Attachment) -> Option<Renewal> {
+        locked(&self.slots).get(attachment)?.get()
+    }
+
+    /// REPAIR: asks for the address of a container whose lease is lost. With `wait`, it asks a server at once, also for
+    /// a lease that has ended; otherwise that is done in the background.
+    pub(crate) fn repair(&self, request: &Node<'_>) -> Result<Ipv4Addr, Error> {
+        let (attachment, wait) = (Attachment::parse(request)?, request.flag("wait")?);
+        if wait || self.get(&attachment).is_none() {
+            self.write(&attachment, |slot| {
+                let mut renewal = slot.get().map_or_else(|| self.assume_lease(request, wait), Ok)?;
+                if wait {
+                    renewal.skip_pause();
+                    renewal.advance(&self.settings, &slot.is_wanted);
+                }
+                slot.set(renewal);
+                Ok::<(), Error>(())
+            })?;
+        }
+        self.check(&attachment)
+    }
+
+    /// An unconfirmed lease of the address in a request.
+    fn assume_lease(&self, request: &Node<'_>, may_bring_up: bool) -> Result<Renewal, Error> {
+        let (binding, target) = (assumed_binding(request)?, self.open_target(request)?);
+        let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
+        if may_bring_up {
+            // 22bfaad brought the interface down at the end of a lease.
+            interface.bring_up()?;
+        }
+        let ack = Ack { binding, server: (Ipv4Addr::UNSPECIFIED, Mac([0; 6])), since: now() };
+        Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
+    }
+
+    /// Does the work that is due for a lease, or releases it if its container has ended.
+    pub(crate) fn maintain(&self, attachment: &Attachment) {
+        let Some(slot) = locked(&self.slots).get(attachment).cloned() else { return };
+        let writer = locked(&slot.writer);
+        if let Some(mut renewal) = slot.get() {
+            if self.settings.has_container_ended(&renewal.lease) {
+                self.release_slot(attachment, &slot);
+            } else {
+                renewal.advance(&self.settings, &slot.is_wanted);
+                slot.set(renewal);
+            }
+        }
+        drop(writer);
+        self.remove_if_unused(attachment, slot);
+    }
+
+    /// DEL: gives the address of an attachment back, if it has one.
+    pub(crate) fn release(&self, attachment: &Attachment) {
+        self.write(attachment, |slot| self.release_slot(attachment, slot));
+    }
+
+    fn release_slot(&self, attachment: &Attachment, slot: &Slot) {
+        // The server must not learn that the address is free before the file is deleted: a new daemon would renew it.
+        if let Err(error) = store::remove(&self.settings.socket, attachment) {
+            log::warn(error);
+        }
+        let Some(mut renewal) = locked(&slot.renewal).take() else { return };
+        if let Err(error) = renewal.release(&self.settings) {
+            // The server will notice that the lease is not renewed.
+            log::warn(format!("{} was not given back: {error}", renewal.lease.binding.address));
+        }
+    }
+
+    /// GC: gives back the addresses of all attachments of a network that are not valid.
+    pub(crate) fn release_invalid(&self, request: &Node<'_>) -> Result<(), Error> {
+        let network = request.required_text("network")?;
+        let mut valid = Vec::new();
+        for entry in request.list("valid")? {
+            valid.push((entry.required_text("container")?, entry.required_text("ifname")?));
+        }
+
+        let all: Vec<Attachment> = locked(&self.slots).keys().cloned().collect();
+        let is_valid = |one: &Attachment| one.network != network || valid.contains(&(&one.container, &one.ifname));
+        all.iter().filter(|one| !is_valid(one)).for_each(|one| self.release(one));
+        Ok(())
+    }
+
+    /// STATUS: fails if a container of the network cannot use its address.
+    pub(crate) fn status(&self, network: &str) -> Result<(), Error> {
+        let problems = self.select(|renewal| renewal.problem().filter(|_| renewal.lease.attachment.network == network));
+        let Some(first) = problems.first() else { return Ok(()) };
+        let details = format!("containers without a lease: {}", problems.len());
+        Err(Error::new(Code::LimitedConnectivity, format!("dhcp: {first}")).with_details(details))
+    }
+}
+
+/// The `address` and the `gateway` of a request.
+fn assumed_binding(request: &Node<'_>) -> Result<Binding, Error> {
+    match (request.required_cidr("address")?, request.ip("gateway")?) {
+        (IpNet::V4(net), Some(IpAddr::V4(gateway))) => Ok(Binding::assumed(net, Some(gateway))),
+        (IpNet::V4(net), _) => Ok(Binding::assumed(net, None)),
+        _ => Err(request.invalid_value("address", "expected an IPv4 address")),
+    }
+}

@@ -1,0 +1,236 @@
+//! What happens to one lease over time (RFC 2131, section 4.4.5).
+//!
+//! The daemon renews it at its server from T1 on, and at any server from T2 on. After a DHCPNAK, or at its end, the
+//! interface loses the address, and the daemon asks for it again by DHCPDISCOVER until a server answers. Then the
+//! interface and the container's names get what the server has assigned.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cni::Error;
+use model::Owner;
+use system::log;
+
+use crate::client::{Ack, Answer, Audience, Client, Limits, explain};
+use crate::clock::{Backoff, now};
+use crate::interface::Interface;
+use crate::lease::{Attachment, Lease, State};
+use crate::settings::Settings;
+use crate::store;
+
+/// The shortest pause after a renewal that no server has answered, in seconds (RFC 2131, section 4.4.5).
+const MIN_RENEWAL_PAUSE: i64 = 60;
+
+/// A lease, and the schedule of the daemon's work for it.
+#[derive(Debug, Clone)]
+pub(crate) struct Renewal {
+    pub(crate) lease: Lease,
+    /// The open network namespace keeps the interface until the address is given back, even if the container has ended.
+    netns: Option<Arc<File>>,
+    /// When a server is asked next.
+    ask_at: i64,
+    asking: Backoff,
+    /// When the interface, the names and the file are brought up to date. `None` if they are.
+    apply_at: Option<i64>,
+    applying: Backoff,
+}
+
+impl Renewal {
+    pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
+        let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
+        let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
+        let (asking, applying) = Default::default();
+        Self { lease, netns: netns.map(Arc::new), ask_at, asking, apply_at: (!is_applied).then(now), applying }
+    }
+
+    /// When [`Renewal::advance`] has something to do.
+    pub(crate) fn due(&self) -> i64 {
+        self.apply_at.map_or(self.ask_at, |apply_at| apply_at.min(self.ask_at))
+    }
+
+    /// Lets the next [`Renewal::advance`] try again what has failed, without the pause.
+    pub(crate) fn skip_pause(&mut self) {
+        self.apply_at = self.apply_at.map(|_| now());
+        if !self.lease.is_valid() {
+            self.ask_at = now();
+        }
+    }
+
+    /// Why the container cannot use the address, if that is so.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let address = self.lease.binding.address;
+        let (problem, backoff) = match self.lease.state {
+            State::Unconfirmed => (format!("the lease of {address} was lost, and is requested again"), &self.asking),
+            _ if !self.lease.is_valid() => {
+                (format!("the lease of {address} has ended, and is requested again"), &self.asking)
+            }
+            _ if self.lease.former.is_some() => (format!("the new lease of {address} is not applied"), &self.applying),
+            _ => return None,
+        };
+        let reason = backoff.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        Some(format!("{}: {problem}{reason}", self.subject()))
+    }
+
+    /// Does what is due. It waits for a server, unless it is `cancelled`.
+    pub(crate) fn advance(&mut self, settings: &Settings, cancelled: &AtomicBool) {
+        let max_pause = settings.limits.pause.as_secs().cast_signed();
+        if self.ask_at <= now() {
+            let before = self.lease.clone();
+            if let Err(error) = self.ask(settings, cancelled)
+                && !cancelled.load(Ordering::SeqCst)
+            {
+                self.ask_at = self.asking.fail(&self.subject(), error.msg, max_pause);
+            }
+            if self.lease.state == State::Bound {
+                self.ask_at = self.ask_at.min(self.lease.end());
+            }
+            if self.lease != before {
+                self.apply_at = Some(now());
+            }
+        }
+
+        if self.apply_at.is_some_and(|apply_at| apply_at <= now()) {
+            let applied = self.apply(settings);
+            self.apply_at = applied.err().map(|error| self.applying.fail(&self.subject(), error.msg, max_pause));
+            if self.apply_at.is_none() && self.applying.reset() {
+                log::info(format!("{}: the lease is applied and saved", self.subject()));
+            }
+        }
+    }
+
+    /// Gives the address back.
+    pub(crate) fn release(&mut self, settings: &Settings) -> Result<(), Error> {
+        if self.lease.state == State::Unconfirmed {
+            return Ok(());
+        }
+        let mut interface = self.open_interface(settings)?;
+        interface.bring_up()?;
+        let released = interface.into_client(&self.lease.sent)?.release(self.lease.binding.address, self.lease.server);
+        released.map_err(|error| Error::internal(error.to_string()))
+    }
+
+    fn ask(&mut self, settings: &Settings, cancelled: &AtomicBool) -> Result<(), Error> {
+        if self.lease.state == State::Bound && !self.lease.is_valid() {
+            self.end("has expired");
+            return Ok(());
+        }
+
+        let options = self.lease.sent.clone();
+        let client = Client { cancelled: Some(cancelled), ..self.open_interface(settings)?.into_client(&options)? };
+        if self.lease.state == State::Bound { self.renew(client, settings) } else { self.discover(client, settings) }
+    }
+
+    fn renew(&mut self, client: Client<'_>, settings: &Settings) -> Result<(), Error> {
+        let lease = &self.lease;
+        let (address, end) = (lease.binding.address, lease.end());
+        let (audience, limit) =
+            if now() < lease.rebinding() { (Audience::Server, lease.rebinding()) } else { (Audience::All, end) };
+        let timeout = settings.limits.answer.min(Duration::from_secs((limit - now()).max(1).cast_unsigned()));
+        let answer = client.renew(address, lease.server, audience, timeout);
+        drop(client);
+
+        match answer.map_err(|error| Error::internal(format!("renew the lease of {address}: {error}")))? {
+            Answer::Accepted(ack) => return self.accept(ack, settings),
+            Answer::Refused => self.end("was refused by the server"),
+            Answer::None => {
+                let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
+                self.asking.fail(&self.subject(), reason, 0);
+                self.ask_at = (now() + ((limit - now()) / 2).max(MIN_RENEWAL_PAUSE)).min(limit);
+            }
+        }
+        Ok(())
+    }
+
+    fn discover(&mut self, client: Client<'_>, settings: &Settings) -> Result<(), Error> {
+        let limits = Limits { total: settings.limits.answer, ..settings.limits };
+        let ack = client.acquire(Some(self.lease.binding.address), limits);
+        drop(client);
+        self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, limits))?, settings)
+    }
+
+    /// Ends the lease. The next step is DHCPDISCOVER, when the interface has lost the address.
+    fn end(&mut self, how: &str) {
+        log::warn(format!("{}: the lease of {} {how}; asking again", self.subject(), self.lease.binding.address));
+        self.lease.state = State::Ended;
+        self.asking.reset();
+        self.ask_at = now() + 1;
+    }
+
+    fn accept(&mut self, ack: Ack, settings: &Settings) -> Result<(), Error> {
+        let Ack { mut binding, server, since } = ack;
+        let old = self.lease.binding.clone();
+        if !binding.has_subnet() {
+            // Some servers leave out in a renewal what has not changed.
+            binding.options = old.options.clone().into_iter().chain(binding.options).collect();
+        }
+
+        let has_changed = !binding.configures_like(&old);
+        if self.lease.former.is_none() && (has_changed || binding.name_servers() != old.name_servers()) {
+            self.lease.former = Some(self.open_interface(settings)?.read(&old)?);
+        }
+
+        let (subject, net, had_failed) = (self.subject(), binding.net(), self.asking.reset());
+        if net != old.net() {
+            log::warn(format!("{subject}: the server has changed the address from {} to {net}", old.net()));
+        } else if has_changed {
+            log::info(format!("{subject}: the server has changed the routes"));
+        } else if had_failed || self.lease.state != State::Bound {
+            log::info(format!("{subject}: the server has confirmed {net}"));
+        }
+
+        let lease = &mut self.lease;
+        (lease.state, lease.binding, lease.server, lease.since) = (State::Bound, binding, server, since);
+        lease.has_changed |= has_changed;
+        self.ask_at = lease.renewal().max(now() + 1);
+        Ok(())
+    }
+
+    /// Brings the file, the interface and the names up to date. A full disk does not keep the interface from changing.
+    fn apply(&mut self, settings: &Settings) -> Result<(), Error> {
+        let is_ended = self.lease.state == State::Ended;
+        if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
+            return store::save(&settings.socket, &self.lease);
+        }
+
+        let mut interface = self.open_interface(settings)?;
+        let lease = &mut self.lease;
+        if is_ended && lease.former.is_none() {
+            lease.former = Some(interface.read(&lease.binding)?);
+        }
+        // Saved before the kernel deletes the routes, for a daemon that takes over.
+        let saved = store::save(&settings.socket, lease);
+        let Some(former) = &lease.former else { return saved };
+        if is_ended {
+            interface.delete_address(&former.binding)?;
+            interface.delete_address(&lease.binding)?;
+            return saved;
+        }
+
+        let (from, to) = (&former.binding, &lease.binding);
+        let configured = interface.configure(former, to, lease.priority);
+        let Attachment { network, container, ifname } = &lease.attachment;
+        let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());
+        dns::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
+        configured?;
+
+        lease.former = None;
+        store::save(&settings.socket, lease)
+    }
+
+    fn open_interface(&mut self, settings: &Settings) -> Result<Interface, Error> {
+        let lease = &mut self.lease;
+        let netns = self.netns.clone().map_or_else(|| settings.open_netns_of(lease).map(Arc::new), Ok);
+        let netns = netns.map_err(|error| Error::internal(format!("open {}: {error}", lease.netns)))?;
+        let interface = Interface::open(&netns, &lease.attachment.ifname, lease.link)?;
+        lease.link = Some(interface.identity());
+        Ok(interface)
+    }
+
+    /// The attachment, for messages.
+    fn subject(&self) -> String {
+        let Attachment { network, container, ifname } = &self.lease.attachment;
+        format!("{ifname} of {container} in {network}")
+    }
+}

@@ -1,0 +1,139 @@
+//! Computes the routes of an interface whose lease has changed.
+
+use model::{DefaultRoute, Route};
+
+use crate::binding::Binding;
+
+/// `RT_TABLE_MAIN`
+pub(crate) const TABLE_MAIN: u32 = 254;
+
+/// A change from one binding to another.
+pub(crate) struct Transition<'a> {
+    pub(crate) from: &'a Binding,
+    pub(crate) to: &'a Binding,
+    /// The IPv4 routes of the interface before the change.
+    pub(crate) routes: &'a [Route],
+    /// The index of the interface.
+    pub(crate) link: u32,
+    /// The configured metric.
+    pub(crate) priority: u32,
+    /// The IPv4 default routes of the container's other interfaces.
+    pub(crate) rivals: &'a [DefaultRoute],
+}
+
+/// Whether a route of the kernel is among those of a binding.
+pub(crate) fn is_of(route: &Route, binding: &Binding) -> bool {
+    // Only the kernel's route to the subnet has a source.
+    !(is_subnet_route(route, binding) && route.source.is_some())
+        && binding.routes().iter().any(|other| (other.dst, other.gw) == (route.dst, route.gateway))
+}
+
+/// Whether it is the route to the subnet of a binding.
+pub(crate) fn is_subnet_route(route: &Route, binding: &Binding) -> bool {
+    route.dst == binding.net().trunc() && route.gateway.is_none()
+}
+
+/// Whether both are the same entry of a routing table.
+pub(crate) fn is_same(first: &Route, second: &Route) -> bool {
+    let key = |route: &Route| (route.dst, route.gateway, route.table, route.priority);
+    key(first) == key(second)
+}
+
+impl Transition<'_> {
+    /// The routes of the new binding. They are in the tables of the old ones, which `sbr` and `vrf` have chosen, and
+    /// keep their metrics, which order the container's networks.
+    pub(crate) fn routes_of_lease(&self) -> Vec<Route> {
+        let old: Vec<&Route> = self.routes.iter().filter(|route| is_of(route, self.from)).collect();
+        let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
+        tables.sort_unstable();
+        tables.dedup();
+        if tables.is_empty() {
+            let subnet = self.routes.iter().find(|route| is_subnet_route(route, self.from));
+            tables.push(subnet.map_or(Some(TABLE_MAIN), |route| route.table));
+        }
+
+        let mut routes = Vec::new();
+        for table in tables {
+            for cni::Route { dst, gw, scope, .. } in self.to.routes() {
+                let before = self.routes.iter().find(|route| (route.dst, route.table) == (dst, table));
+                let mut priority = before.map_or(self.priority, |route| route.priority);
+                if dst.prefix_len() == 0 && table == Some(TABLE_MAIN) {
+                    priority = self.default_metric(priority, before.is_none());
+                }
+                routes.push(Route { link: self.link, priority, table, scope, ..Route::new(dst, gw) });
+            }
+        }
+        routes
+    }
+
+    /// The metric of a default route, with which it takes no traffic from another network. Of routes with the same
+    /// metric, the kernel uses the newest.
+    fn default_metric(&self, metric: u32, is_new: bool) -> u32 {
+        if is_new && metric == 0 {
+            return self.rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default();
+        }
+        let is_taken =
+            |metric| self.rivals.iter().any(|rival| rival.priority == metric && (is_new || rival.link > self.link));
+        (metric..=u32::MAX).find(|metric| !is_taken(*metric)).unwrap_or(metric)
+    }
+
+    /// The routes that the kernel, other plugins or the container had added, with the new subnet, gateway and address.
+    pub(crate) fn other_routes(&self) -> Vec<Route> {
+        let mut routes: Vec<Route> = self.routes.iter().filter(|route| !is_of(route, self.from)).cloned().collect();
+        for route in &mut routes {
+            if is_subnet_route(route, self.from) {
+                route.dst = self.to.net().trunc();
+            }
+            if route.gateway.is_some() && route.gateway == self.from.gateway() {
+                route.gateway = self.to.gateway().or(route.gateway);
+            }
+            if route.source == Some(self.from.address.into()) {
+                route.source = Some(self.to.address.into());
+            }
+        }
+        routes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Family;
+
+    use super::*;
+
+    fn binding(address: &str, gateway: Option<&str>) -> Binding {
+        Binding::assumed(address.parse().unwrap(), gateway.map(|gateway| gateway.parse().unwrap()))
+    }
+
+    fn route(dst: &str, gateway: &str, table: u32, priority: u32) -> Route {
+        Route { link: 3, table: Some(table), priority, ..Route::new(dst.parse().unwrap(), gateway.parse().ok()) }
+    }
+
+    #[test]
+    fn routes_keep_their_tables_and_metrics_in_a_new_subnet() {
+        let (from, to) = (&binding("10.1.0.5/24", Some("10.1.0.1")), &binding("10.2.0.6/24", Some("10.2.0.1")));
+        let routes_in = |subnet: &str, gateway| {
+            [route("0.0.0.0/0", gateway, 100, 7), route(subnet, "", 100, 0), route("10.9.0.0/16", gateway, 254, 0)]
+        };
+        let routes = &routes_in("10.1.0.0/24", "10.1.0.1");
+        let transition = Transition { from, to, routes, link: 3, priority: 0, rivals: &[] };
+        assert_eq!(
+            [transition.routes_of_lease(), transition.other_routes()].concat(),
+            routes_in("10.2.0.0/24", "10.2.0.1")
+        );
+    }
+
+    #[test]
+    fn a_default_route_takes_no_traffic_from_another_network() {
+        let with_gateway = &binding("10.1.0.5/24", Some("10.1.0.1"));
+        let metric = |from, routes: &[Route], (link, priority)| {
+            let rivals = &[DefaultRoute { link, gateway: None, family: Family::V4, priority }];
+            Transition { from, to: with_gateway, routes, link: 3, priority: 0, rivals }.routes_of_lease()[0].priority
+        };
+        let default = &[route("0.0.0.0/0", "10.1.0.1", TABLE_MAIN, 0)];
+        assert_eq!(metric(with_gateway, default, (2, 0)), 0, "it was in front of an earlier network");
+        assert_eq!(metric(with_gateway, default, (4, 0)), 1, "it was behind a later one");
+        let without_gateway = &binding("10.1.0.5/24", None);
+        assert_eq!(metric(without_gateway, &[], (2, 100)), 101);
+    }
+}

@@ -1,0 +1,48 @@
+//! The settings of the daemon.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::PathBuf;
+
+use nix::libc::{ESRCH, O_NONBLOCK};
+
+use crate::client::Limits;
+use crate::lease::Lease;
+
+/// How the daemon works.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) socket: PathBuf,
+    /// Directory in which the host's files are, if the daemon runs in a container.
+    pub(crate) host_prefix: String,
+    pub(crate) limits: Limits,
+    /// A plugin has started it. It ends when there is no lease left.
+    pub(crate) started_by_plugin: bool,
+}
+
+impl Settings {
+    /// Opens a network namespace by its path on the host. Returns its inode, too.
+    pub(crate) fn open_netns(&self, path: &str) -> io::Result<(File, u64)> {
+        let file = File::options().read(true).custom_flags(O_NONBLOCK).open(format!("{}{path}", self.host_prefix))?;
+        let inode = file.metadata()?.ino();
+        Ok((file, inode))
+    }
+
+    /// Opens the network namespace of a lease.
+    pub(crate) fn open_netns_of(&self, lease: &Lease) -> io::Result<File> {
+        let (file, inode) = self.open_netns(&lease.netns)?;
+        if inode == lease.inode { Ok(file) } else { Err(io::Error::other("the container has ended")) }
+    }
+
+    /// Whether the network namespace of a lease is deleted. An error that can pass is no proof of that.
+    pub(crate) fn has_container_ended(&self, lease: &Lease) -> bool {
+        match fs::metadata(format!("{}{}", self.host_prefix, lease.netns)) {
+            Ok(file) => file.ino() != lease.inode,
+            Err(error) => {
+                matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+                    || error.raw_os_error() == Some(ESRCH)
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The files of the leases, beside the socket. With them, a new daemon continues the work of one that has ended.
+
+use std::fmt::Display;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use cni::{Code, Error};
+use system::file::{self, Access, Durability};
+use system::log;
+
+use crate::lease::{Attachment, Lease};
+use crate::socket::leases_folder;
+
+/// The extension of a file until it is complete.
+const TEMPORARY: &str = "new";
+
+/// The path of an attachment's file.
+pub(crate) fn path(socket: &Path, attachment: &Attachment) -> PathBuf {
+    leases_folder(socket).join(attachment.file_name())
+}
+
+fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
+    Error::new(Code::Io, format!("cannot {verb} the lease in {}: {error}", path.display()))
+}
+
+/// Reads a file. `None` if it does not exist.
+pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
+    match fs::read(path) {
+        Ok(text) => Lease::parse(&text).map(Some).map_err(|error| file_error("read", path, error)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(file_error("read", path, error)),
+    }
+}
+
+/// Reads all leases. A damaged file is logged and stays, so that CHECK can name it; REPAIR replaces it.
+pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
+    let directory = leases_folder(socket);
+    let names =
+        file::file_names(&directory).inspect_err(|error| log::warn(format!("{}: {error}", directory.display())));
+
+    let mut leases = Vec::new();
+    for path in names.unwrap_or_default().iter().map(|name| directory.join(name)) {
+        if path.extension().is_some_and(|extension| extension == TEMPORARY) {
+            let _ = file::remove(&path);
+            continue;
+        }
+        leases.extend(read(&path).inspect_err(|error| log::warn(error)).unwrap_or_default());
+    }
+    leases
+}
+
+/// Writes the file of a lease. It is not synced: no container survives a reboot.
+pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
+    let path = path(socket, &lease.attachment);
+    let text = lease.to_json().to_string();
+    file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
+        .map_err(|error| file_error("save", &path, error))
+}
+
+/// Deletes the file of an attachment, if it has one.
+pub(crate) fn remove(socket: &Path, attachment: &Attachment) -> Result<(), Error> {
+    let path = path(socket, attachment);
+    file::remove(&path).map_err(|error| file_error("delete", &path, error))
+}
