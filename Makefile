@@ -22,7 +22,7 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
-	mutants-netfilter bench bench-overlay bench-encryption bench-docker check deb install clean help
+	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb install clean help
 
 all: ## build all programs in bin/
 	@scripts/install-packages build
@@ -124,6 +124,7 @@ bench-overlay: all ## measure overlay-agent on 25 hosts in namespaces, and on 30
 	@CNM_TEST_BIN=bin "$(OUT)/release/examples/bench-overlay"
 	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
 	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) -p cnm-tests --test overlay_cluster -- --ignored --nocapture --test-threads 1 ingress_speed throughput
+	@$(CARGO) run --quiet $(LOCKED) --release -p cnm-benches --example bench -- --ours bin --only '300 hosts'
 
 bench-encryption: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-encryption: all ## compare overlays with and without encryption, in a virtual machine (root)
@@ -137,6 +138,10 @@ bench-docker: all ## compare our overlay with that of Docker's Swarm (root)
 	@scripts/install-packages test
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
+
+fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz)
+	@# The resolver has no unsafe code. Without a sanitizer, the stable toolchain is enough.
+	$(CARGO) fuzz run --fuzz-dir resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
 
 check: ## run rustfmt, clippy and rustdoc, and look for import cycles and long comment lines; warnings are errors
 	$(CARGO) fmt --all --check

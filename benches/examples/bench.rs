@@ -65,6 +65,7 @@ fn options() -> Result<Option<Options>> {
         ),
         minimum: present(minimum.clone(), minimum.clone(), "run `make bench`, which builds it"),
     };
+    present(names::AARDVARK.into(), names::AARDVARK.into(), "run `apt-get install aardvark-dns`");
     Ok(Some(Options { paths, json, endpoints, only, missing }))
 }
 
@@ -97,6 +98,11 @@ fn main() -> Result<()> {
     }
     if wanted(names::CASE) {
         let rows = names::run(&options.paths).context(names::CASE)?;
+        print!("{}", report::table(&rows));
+        results.rows.extend(rows);
+    }
+    if wanted(names::CLUSTER_CASE) {
+        let rows = names::run_in_cluster(&options.paths).context(names::CLUSTER_CASE)?;
         print!("{}", report::table(&rows));
         results.rows.extend(rows);
     }

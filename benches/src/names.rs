@@ -1,72 +1,231 @@
-//! Questions for names of containers, which `cnm-resolver` answers.
+//! Queries for the name of a container: `cnm-resolver` against aardvark-dns, and in a large overlay whose containers
+//! change.
 
+use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-use crate::candidate::{Endpoint, Verb};
+use crate::candidate::{Candidate, Endpoint, Verb};
 use crate::cases::{Paths, Row};
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
 use crate::statistics::Sample;
 
-/// Its name in the report.
-pub const CASE: &str = "names, 16 questions at the same time";
+/// The name of the comparison with aardvark-dns in the report.
+pub const CASE: &str = "DNS, 16 clients (reference: aardvark-dns)";
+/// The name of the large overlay in the report.
+pub const CLUSTER_CASE: &str = "DNS, 16 clients, 15,000 containers on 300 hosts";
+/// podman's DNS server.
+pub const AARDVARK: &str = "/usr/lib/podman/aardvark-dns";
+
 /// The number of clients in the container.
 const CLIENTS: usize = 16;
-/// The questions of each client.
-const QUESTIONS: usize = 5_000;
-/// How long to wait for an answer.
-const LIMIT: Duration = Duration::from_secs(5);
-/// Where containers ask.
-const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
+/// The queries of each client in one round.
+const QUERIES: usize = 1_500;
+/// The rows take turns, because the speed of a machine changes.
+const ROUNDS: usize = 15;
+/// How long to wait for a response.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Where containers ask `cnm-resolver`, and where they ask aardvark-dns.
+const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
+/// The other hosts of the overlay, and the containers of each.
+const HOSTS: u32 = 300;
+const CONTAINERS: u32 = 50;
+/// The directory in which `overlay-agent` has a file for each other host.
+const HOSTS_DIRECTORY: &str = "/run/cnm-dns/hosts/bench";
 
-/// Measures how long a container waits for an answer, and how many it gets in a second.
-///
-/// # Errors
-/// If an operation fails, or a question is not answered.
-pub fn run(paths: &Paths) -> Result<Vec<Row>> {
-    let network = Network { chain: Chain::Names, ..Network::plain() };
-    let mut rows = Vec::new();
-    for candidate in paths.candidates(network) {
-        let host = Host::new(1).context("make a host")?;
-        let endpoint = Endpoint { number: 0, sandbox: host.sandboxes()[0].clone() };
-        let (add, del) =
-            (candidate.operation(Verb::Add, &endpoint, None), candidate.operation(Verb::Del, &endpoint, None));
-        host.run(move || add.run())??;
-        let (times, wall) = host.run_in_sandbox(0, ask)??;
-        host.run(move || del.run())??;
-        let sample = Sample::parallel(times, wall);
-        rows.push(Row { case: CASE.to_owned(), what: "question", implementation: Implementation::Ours, sample });
-    }
-    Ok(rows)
+/// A host with the container `web`. It is disconnected when this value is dropped, which ends the resolver.
+struct Container {
+    host: Host,
+    candidate: Candidate,
+    endpoint: Endpoint,
 }
 
-/// Asks for the container `web` in several threads. Returns the time of each question, and that of all together.
-fn ask() -> Result<(Vec<Duration>, Duration)> {
+/// What one row measures.
+struct Series<'a> {
+    what: &'static str,
+    implementation: Implementation,
+    container: &'a Container,
+    /// How often a container of another host is replaced.
+    change_interval: Option<Duration>,
+}
+
+/// Compares the resolver with aardvark-dns, if that is installed.
+///
+/// # Errors
+/// If an operation fails, or a query is not answered.
+pub fn run(paths: &Paths) -> Result<Vec<Row>> {
+    let Some(plugins) = &paths.ours else { return Ok(Vec::new()) };
+    let series = |implementation, container| Series { what: "query", implementation, container, change_interval: None };
+    let ours = Container::connect(plugins, Chain::Names)?;
+    if !Path::new(AARDVARK).exists() {
+        return measure(CASE, &[series(Implementation::Ours, &ours)]);
+    }
+
+    let other = Container::connect(plugins, Chain::Bridge)?;
+    other.host.run(|| {
+        fs::create_dir("/run/aardvark")?;
+        fs::write("/run/aardvark/bench", format!("{GATEWAY}\nc0ffee 10.88.0.2  web\n"))
+    })??;
+    other.host.run(start_aardvark)??;
+    let rows = measure(CASE, &[series(Implementation::Ours, &ours), series(Implementation::Reference, &other)]);
+    let process = other.host.run(|| fs::read_to_string("/run/aardvark/aardvark.pid"))??;
+    kill(Pid::from_raw(process.trim().parse()?), Signal::SIGKILL)?;
+    rows
+}
+
+/// Measures what changes on other hosts cost the queries of a container.
+///
+/// # Errors
+/// If an operation fails, or a query is not answered.
+pub fn run_in_cluster(paths: &Paths) -> Result<Vec<Row>> {
+    let Some(plugins) = &paths.ours else { return Ok(Vec::new()) };
+    let container = Container::connect(plugins, Chain::Names)?;
+    container.host.run(|| {
+        fs::create_dir_all(HOSTS_DIRECTORY)?;
+        (0..HOSTS).try_for_each(|host| write_host(host, 0))
+    })??;
+
+    let rates = [("no changes", None), ("10 changes/s", Some(100)), ("100 changes/s", Some(10))];
+    let series = rates.map(|(what, interval)| Series {
+        what,
+        implementation: Implementation::Ours,
+        container: &container,
+        change_interval: interval.map(Duration::from_millis),
+    });
+    measure(CLUSTER_CASE, &series)
+}
+
+impl Container {
+    fn connect(plugins: &Path, chain: Chain) -> Result<Self> {
+        let network = Network { chain, ..Network::plain() };
+        let candidate = Candidate { implementation: Implementation::Ours, path: plugins.to_owned(), network };
+        let host = Host::new(1).context("make a host")?;
+        let endpoint = Endpoint { number: 0, sandbox: host.sandboxes()[0].clone() };
+        let add = candidate.operation(Verb::Add, &endpoint, None);
+        host.run(move || add.run())??;
+        Ok(Self { host, candidate, endpoint })
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        let del = self.candidate.operation(Verb::Del, &self.endpoint, None);
+        if let Err(error) = self.host.run(move || del.run()).and_then(|result| result) {
+            eprintln!("DEL failed: {error}");
+        }
+    }
+}
+
+/// Starts aardvark-dns as netavark does, and waits until it answers. It goes on in the background.
+#[expect(clippy::disallowed_methods, reason = "version 1.4 does not report when it is ready")]
+fn start_aardvark() -> Result<()> {
+    let mut command = std::process::Command::new(AARDVARK);
+    let status = command.args(["--config", "/run/aardvark", "--port", "53", "run"]).status()?;
+    ensure!(status.success(), "{AARDVARK}: {status}");
+    let start = Instant::now();
+    while ask(GATEWAY, 1).is_err() {
+        ensure!(start.elapsed() < TIMEOUT, "{AARDVARK} does not answer");
+        thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+/// Replaces the file of another host, as `overlay-agent` does. Its first container has the number `generation`.
+fn write_host(host: u32, generation: u32) -> std::io::Result<()> {
+    let tunnel = Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + host);
+    let line = |container: u32| {
+        let address = Ipv4Addr::from_bits(GATEWAY.to_bits() + 100 + host * CONTAINERS + container);
+        let id = format!("{host:04x}{container:02x}{:06x}", if container == 0 { generation } else { 0 });
+        let names = [format!("app-{id}"), format!("service{container}"), id.clone()];
+        let full = names.each_ref().map(|name| format!("{name}.dns.podman"));
+        format!("@{tunnel}/{id:0<64} {address}  {},{}\n", names.join(","), full.join(","))
+    };
+    fs::write("/run/cnm-dns/new-host", (0..CONTAINERS).map(line).collect::<String>())?;
+    fs::rename("/run/cnm-dns/new-host", format!("{HOSTS_DIRECTORY}/{tunnel}"))
+}
+
+fn measure(case: &str, all: &[Series<'_>]) -> Result<Vec<Row>> {
+    let mut samples = vec![(Vec::new(), Duration::ZERO); all.len()];
+    for round in 0..=ROUNDS {
+        for (series, (times, wall)) in all.iter().zip(&mut samples) {
+            let (new_times, duration) = series.run_round()?;
+            // In the first round, the server reads its files.
+            if round > 0 {
+                times.extend(new_times);
+                *wall += duration;
+            }
+        }
+    }
+
+    let row = |(series, (times, wall)): (&Series<'_>, _)| Row {
+        case: case.to_owned(),
+        what: series.what,
+        implementation: series.implementation,
+        sample: Sample::parallel(times, wall),
+    };
+    Ok(all.iter().zip(samples).map(row).collect())
+}
+
+impl Series<'_> {
+    /// Returns the time of each query, and that of all together.
+    fn run_round(&self) -> Result<(Vec<Duration>, Duration)> {
+        let (host, interval) = (&self.container.host, self.change_interval.unwrap_or(Duration::MAX));
+        let (stop, stopped) = channel::<()>();
+        let change = move || -> std::io::Result<()> {
+            let mut next = Instant::now().checked_add(interval);
+            while let Some(time) = next
+                && stopped.recv_timeout(time.saturating_duration_since(Instant::now()))
+                    == Err(RecvTimeoutError::Timeout)
+            {
+                // Any number that differs from the last one.
+                let number = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros();
+                write_host(number % HOSTS, number)?;
+                next = time.checked_add(interval);
+            }
+            Ok(())
+        };
+        let changes = host.run(|| thread::spawn(change))?;
+
+        let server = if self.implementation == Implementation::Ours { RESOLVER } else { GATEWAY };
+        let result = host.run_in_sandbox(0, move || ask_in_parallel(server))?;
+        drop(stop);
+        changes.join().map_err(|_| anyhow!("the changes panicked"))??;
+        result
+    }
+}
+
+fn ask_in_parallel(server: Ipv4Addr) -> Result<(Vec<Duration>, Duration)> {
     let begin = Instant::now();
-    let times = std::thread::scope(|scope| -> Result<Vec<Duration>> {
-        let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(ask_often)).collect();
+    let times = thread::scope(|scope| -> Result<Vec<Duration>> {
+        let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(move || ask(server, QUERIES))).collect();
         let times = clients.into_iter().map(|client| client.join().map_err(|_| anyhow!("a client panicked"))?);
         Ok(times.collect::<Result<Vec<_>>>()?.concat())
     })?;
     Ok((times, begin.elapsed()))
 }
 
-fn ask_often() -> Result<Vec<Duration>> {
+/// Asks for the address of `web` again and again. Returns the time of each query.
+fn ask(server: Ipv4Addr, count: usize) -> Result<Vec<Duration>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.connect(RESOLVER)?;
-    socket.set_read_timeout(Some(LIMIT))?;
-    // A question for the address of `web` (RFC 1035).
-    let question = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
-    let mut answer = [0; 512];
-    let ask = |_| {
+    socket.connect((server, 53))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
+    let mut response = [0; 512];
+    let ask_once = |_| {
         let begin = Instant::now();
-        socket.send(question)?;
-        let length = socket.recv(&mut answer).context("the resolver does not answer")?;
-        ensure!(length > question.len() && answer[7] == 1, "not one address: {:?}", &answer[..length]);
+        socket.send(query)?;
+        let length = socket.recv(&mut response).context("the DNS server does not respond")?;
+        ensure!(length > query.len() && response[7] == 1, "not one address: {:?}", &response[..length]);
         Ok(begin.elapsed())
     };
-    (0..QUESTIONS).map(ask).collect()
+    (0..count).map(ask_once).collect()
 }

@@ -1,4 +1,4 @@
-//! What the fuzz targets in `resolver/fuzz` run. The tests run it with random input, too.
+//! What the fuzz target in `resolver/fuzz` runs. The tests run it with random input, too.
 
 use std::io;
 use std::rc::Rc;

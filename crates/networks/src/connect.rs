@@ -194,8 +194,10 @@ fn add_settings(
         None => {}
     }
 
-    if accepts("aliases") {
+    if accepts("aliases") || network.plugins.iter().any(|plugin| plugin.kind == "dnsname") {
         name.into_iter().for_each(|name| add_argument(POD_NAME, name));
+    }
+    if accepts("aliases") {
         if !options.aliases.is_empty() {
             capabilities.insert("aliases".into(), json!({&network.name: options.aliases}));
         }

@@ -61,6 +61,22 @@ fn names_and_aliases_are_passed_to_dnsname() {
     assert!(host.plugin_variables(&call).contains("CNI_ARGS=K8S_POD_NAME=one;IgnoreUnknown=1\n"));
 }
 
+#[test]
+fn dnsname_gets_the_name_without_the_capability_aliases() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    let plugins = json!([{"type": "bridge"}, {"type": "dnsname"}]);
+    host.write_file(
+        "/run/conf/web.conflist",
+        json!({"cniVersion": "1.0.0", "name": "web", "plugins": plugins}).to_string(),
+    );
+    host.add_fake_plugin("dnsname");
+    host.set_fake_result("dnsname", "null");
+    host.cnm("network connect web one");
+    let call = host.plugin_calls().into_iter().find(|call| call.ends_with("-dnsname-ADD")).unwrap();
+    assert!(host.plugin_variables(&call).contains("CNI_ARGS=K8S_POD_NAME=one;IgnoreUnknown=1\n"));
+}
+
 /// Files without the capability `ips` get the address as `CNI_ARGS`.
 #[test]
 fn networks_without_capabilities_accept_one_address() {

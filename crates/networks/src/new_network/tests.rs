@@ -67,6 +67,16 @@ fn a_bridge_network_has_the_plugins_of_podman_and_nerdctl() {
 }
 
 #[test]
+fn dnsname_is_told_whether_a_network_without_a_default_route_is_internal() {
+    for (driver, option, internal) in
+        [(Driver::Ipvlan, ("parent", "eth0"), true), (Driver::Macvlan, ("no_default_route", "true"), false)]
+    {
+        let network = NewNetwork { internal, dns: true, ..network(driver, &["10.7.0.0/24"], &[option]) };
+        assert_eq!(network.conflist().unwrap()["plugins"][2]["internal"], internal);
+    }
+}
+
+#[test]
 fn an_internal_network_has_no_masquerading_and_no_default_route() {
     let mut network = network(Driver::Bridge, &["10.89.2.0/24"], &[]);
     network.internal = true;

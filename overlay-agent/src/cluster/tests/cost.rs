@@ -1,10 +1,15 @@
 //! Measures what one new container costs the agents of all hosts, without their kernels: `make bench-overlay`.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use cnm_tests::Host;
+use tokio::runtime::Builder;
 
 use super::SECOND;
-use super::lab::Lab;
+use super::lab::{Lab, ip, mac};
+use crate::cluster::Changes;
+use crate::names;
 
 const HOSTS: u16 = 300;
 const CONTAINERS: u16 = 50;
@@ -28,10 +33,23 @@ fn used(lab: &Lab) -> (Duration, u64) {
     (processor_time(), bytes.sum())
 }
 
+/// Creates containers with the names that `dnsname` gives: a name, an alias and the short id, each also with the
+/// domain.
+async fn create(lab: &mut Lab, host: u16, numbers: impl IntoIterator<Item = u16>) {
+    for number in numbers {
+        lab.add_endpoint(host.into(), 7, mac(7, host, number), ip(host, number));
+        let endpoints = &mut lab.hosts[usize::from(host)].local.get_mut(&7).unwrap().endpoints;
+        let names = &mut endpoints.get_mut(&mac(7, host, number)).unwrap().names;
+        names.extend([format!("shop-web-{}", &names[0][58..]), names[0][..12].to_owned()]);
+        names.extend(names[1..].iter().map(|name| format!("{name}.dns.podman")).collect::<Vec<_>>());
+    }
+    lab.publish(host.into()).await;
+}
+
 /// Creates containers on all hosts, and waits until each host knows all of them.
 async fn create_everywhere(lab: &mut Lab, numbers: std::ops::Range<u16>) {
-    for host in 0..usize::from(HOSTS) {
-        lab.create(host, 7, numbers.clone()).await;
+    for host in 0..HOSTS {
+        create(lab, host, numbers.clone()).await;
     }
     while lab.difference().is_some() {
         lab.run(SECOND).await;
@@ -39,41 +57,66 @@ async fn create_everywhere(lab: &mut Lab, numbers: std::ops::Range<u16>) {
     }
 }
 
-/// Lets time pass, with `changes` new containers at the beginning.
-async fn run(lab: &mut Lab, changes: u16) {
+/// Writes the changed names for the resolver of the first host, as its agent does. Returns how long that took.
+fn write_names(lab: &mut Lab) -> Duration {
+    let (changes, local) = (lab.agent(0).take_changes(), lab.hosts[0].local.clone());
+    let (remote, start) = (lab.agent(0).remote(), Instant::now());
+    match changes {
+        Changes::Endpoints(changes) => names::change_remote(&local, &changes, remote).unwrap(),
+        Changes::All => names::write_remote(&local, remote, |_| false).unwrap(),
+    }
+    start.elapsed()
+}
+
+/// Lets time pass, with `changes` new containers at the beginning. Returns the time of [`write_names`].
+async fn run(lab: &mut Lab, changes: u16) -> Duration {
+    let mut names_time = Duration::ZERO;
     for change in 0..CHANGES {
         if change < changes {
-            lab.create(usize::from(change % HOSTS), 7, [CONTAINERS + change]).await;
+            create(lab, change % HOSTS, [CONTAINERS + change]).await;
         }
         // The agents run every 20 ms.
         if change % 2 == 1 {
             lab.run(PAUSE * 2).await;
             lab.lan.recorded();
+            names_time += write_names(lab);
         }
     }
     lab.run(SECOND).await;
     lab.lan.recorded();
+    names_time + write_names(lab)
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "a measurement"]
-async fn cost_of_a_new_container() {
+fn cost_of_a_new_container() {
+    // The files with the names are in the mount namespace of this host.
+    Host::new()
+        .enter(|| Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(measure()));
+}
+
+async fn measure() {
     let mut lab = Lab::new(HOSTS).await;
     // The hosts find each other with one container each. With all of them, the simulation of this takes ten times as
     // long.
     create_everywhere(&mut lab, 0..1).await;
     create_everywhere(&mut lab, 1..CONTAINERS).await;
+    write_names(&mut lab);
     let start = used(&lab);
     run(&mut lab, 0).await;
     let idle = used(&lab);
-    run(&mut lab, CHANGES).await;
+    let names_time = run(&mut lab, CHANGES).await / u32::from(CHANGES);
     let busy = used(&lab);
     assert_eq!(lab.difference(), None);
+    let known_names = dns::Directory::unlocked().remote_lines("network7").lines().count();
+    assert_eq!(known_names, lab.agent(0).remote()[&7].endpoints.len());
+
     let count = u32::from(CHANGES) * u32::from(HOSTS);
     let time = (busy.0 - idle.0).saturating_sub(idle.0 - start.0) / count;
     let bytes = (busy.1 - idle.1).saturating_sub(idle.1 - start.1) / u64::from(count);
     let all = u32::from(HOSTS) * u32::from(CONTAINERS);
     eprintln!("{HOSTS} hosts with {all} containers in virtual time. Each host, for one new container somewhere:");
     eprintln!("  processor time without the kernel  {:>8.2} ms", time.as_secs_f64() * 1000.0);
+    eprintln!("  to write its names for the resolver{:>8.2} ms", names_time.as_secs_f64() * 1000.0);
     eprintln!("  traffic                            {:>8.2} kB", bytes as f64 / 1000.0);
 }

@@ -101,6 +101,24 @@ fn a_namespace_with_the_inode_and_the_path_of_a_deleted_one_inherits_nothing() {
     }
 }
 
+/// In a new PID namespace, the plugin is in the namespaces of process 1, as it is beside systemd.
+#[test]
+fn systemd_starts_the_resolver_again_however_often_it_fails() {
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let (sandbox, attached) = host.attach(&web.bridge, "one");
+    host.write_file("/run/systemd/system/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nexit 1\n");
+    host.run("chmod +x /run/systemd/system/systemd-run");
+    host.run("mount --bind /run/systemd/system/systemd-run /usr/bin/systemd-run");
+
+    let add = host.call("ADD", &web.dns.clone().prev_result(&attached), &sandbox);
+    add.with_wrapper("unshare --pid --fork --mount-proc").run().succeeds();
+    let arguments = host.read_file("/run/arguments").expect("systemd-run was called");
+    assert!(
+        arguments.contains("-pRestart=on-failure") && arguments.contains("-pStartLimitIntervalSec=0"),
+        "{arguments}"
+    );
+}
+
 #[test]
 fn the_resolver_has_few_capabilities_and_nothing_of_the_runtime() {
     // DAC_READ_SEARCH, NET_BIND_SERVICE, NET_ADMIN, SYS_PTRACE and SYS_ADMIN.

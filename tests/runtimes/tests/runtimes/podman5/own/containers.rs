@@ -1,6 +1,7 @@
 //! Containers on networks of our drivers.
 
-use cnm_tests::{OUTSIDE, UPLINK, eventually};
+use cnm_runtime_tests::Podman;
+use cnm_tests::{Host, OUTSIDE, Root, UPLINK, eventually};
 use serde_json::json;
 
 use super::{attachment, with_bridge};
@@ -144,6 +145,21 @@ fn a_macvlan_network_works() {
     podman.remove_container("one");
     let kept = ["file /var/lib/cni"];
     assert_eq!(before.without(&kept).compare(&podman.snapshot().without(&kept)), Ok(()));
+}
+
+#[test]
+fn a_container_of_a_macvlan_network_keeps_the_search_domains_of_the_host() {
+    let host = Host::with_root(&Root::with_podman());
+    host.write_file("/run/resolv.conf", format!("nameserver {}\nsearch office.example lab.example\n", OUTSIDE[0]));
+    host.run("mount --bind /run/resolv.conf /etc/resolv.conf");
+    let podman = Podman::with_netavark(Box::new(host));
+    let _outside = podman.outside();
+    podman.command("network create -d cnm-macvlan -o parent=uplink --subnet 10.89.68.0/24 lan");
+    podman.run_container("one", "--network lan");
+
+    let settings = podman.command("exec one cat /etc/resolv.conf");
+    assert!(settings.contains("search dns.podman office.example lab.example"), "{settings}");
+    podman.remove_container("one");
 }
 
 #[test]
