@@ -101,6 +101,13 @@ impl Server {
         self.state.lock().expect("no panic").received.iter().filter(|message| message.kind == kind).cloned().collect()
     }
 
+    /// Waits for the next DHCPREQUEST. The daemon has then finished its work for the previous answer.
+    #[track_caller]
+    pub(crate) fn wait_for_renewal(&self) -> Message {
+        self.change(|_| {});
+        self.wait_for(REQUEST, 1).remove(0)
+    }
+
     /// Waits for at least `count` messages of this type.
     #[track_caller]
     pub(crate) fn wait_for(&self, kind: u8, count: usize) -> Vec<Message> {

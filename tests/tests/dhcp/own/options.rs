@@ -64,5 +64,6 @@ fn the_resolver_asks_the_servers_of_the_current_lease() {
         Ok(addresses) if addresses == [answers[1]] => Ok(()),
         other => Err(format!("{other:?}")),
     });
+    site.server.wait_for_renewal();
     site.cnm("check lan web");
 }

@@ -83,6 +83,7 @@ fn routes_and_names_follow_a_new_address() {
     web.assert_reaches("198.51.100.2");
 
     // The watcher restores the names with the new address, and CHECK still reports the change.
+    site.server.wait_for_renewal();
     site.host.run("rm /run/cnm-dns/networks/lan");
     let watcher = Watcher::start(&site.host, NETWORKS);
     watcher.wait_for("repaired 1 connection");
@@ -112,7 +113,7 @@ fn repair_moves_a_published_port_to_the_new_address() {
 
     site.server.change(|server| server.address = [10, 1, 2, 150]);
     site.wait_for_log("changed the address from 10.1.2.100/24 to 10.1.2.150/24");
-    site.server.wait_for(REQUEST, 3);
+    site.server.wait_for_renewal();
     site.cnm("repair");
     assert!(site.host.query_tcp("10.1.2.10:8080").is_some());
 
@@ -190,9 +191,8 @@ fn a_renamed_port_of_a_bridge_keeps_its_lease() {
 
     site.server.change(|server| drop(server.options.insert(3, vec![10, 1, 2, 20])));
     site.wait_for_log("the server has changed the routes");
-    // The next renewal comes after the change is applied. The address belongs to the virtual machine.
-    site.server.change(|_| {});
-    assert_eq!(site.server.wait_for(REQUEST, 1)[0].mac, mac);
+    assert_eq!(site.server.wait_for_renewal().mac, mac);
+    // The address belongs to the virtual machine.
     assert!(!one.run("ip -4 addr").contains("10.1.2."));
 }
 
