@@ -26,6 +26,7 @@ mod problem;
 pub mod program;
 pub mod signals;
 pub mod socket;
+mod socket_filter;
 mod state;
 mod status;
 mod transport;

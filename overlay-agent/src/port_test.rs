@@ -13,7 +13,6 @@ use std::time::Duration;
 use agent_protocol::status::TestedPort;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, getsockopt, setsockopt, socket, sockopt};
-use nix::{setsockopt_impl, sockopt_impl};
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
 use crate::ping::forbid_fragments;
+use crate::socket_filter::AttachFilter;
 use crate::transport::Port;
 
 /// How long a test may take. `cnm` waits for five seconds.
@@ -38,15 +38,6 @@ const MIN_SIZE: u16 = 80;
 pub(crate) const MAX_MTU: u16 = 9216;
 /// The length of a UDP header, and that of a VXLAN header.
 const HEADER: usize = 8;
-
-sockopt_impl!(
-    /// A classic BPF program that selects the packets of a socket, see socket(7).
-    AttachFilter,
-    SetOnly,
-    libc::SOL_SOCKET,
-    libc::SO_ATTACH_FILTER,
-    libc::sock_fprog
-);
 
 /// A probe, or the response to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

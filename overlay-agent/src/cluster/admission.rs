@@ -35,7 +35,7 @@ pub enum Admission {
 /// Checks that no other host has a different definition, the same tunnel address, an address in the network, or one
 /// of the fixed host subnets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
-    definition::check(check, members.others())?;
+    definition::check(check, members.other_machines())?;
     // With running containers, the route exists already, and it is reported as a problem.
     if !members.this.networks.contains_key(&check.vni)
         && let Some(problem) = find_covered_host(check.vni, &check.definition, members)
@@ -54,7 +54,7 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
 /// The decision if an endpoint on another host has a requested address. It is pending while that host may be down.
 pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &check.requested {
-        for host in members.others() {
+        for host in members.other_machines() {
             let mut endpoints = host.endpoints_in(check.vni).map(|(_, endpoint)| endpoint);
             let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
             if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= waited && waited < ADMISSION_TIMEOUT {

@@ -198,6 +198,11 @@ impl Members {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
+    /// Like [`Members::others`], without this host at an address that it had a moment ago.
+    pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.is_lasting(host.address))
+    }
+
     /// Whether any host has received a heartbeat of a host lately. If not, its containers may still run.
     pub(crate) fn is_alive(&self, host: &Member) -> bool {
         self.replicas.is_alive(host.address)

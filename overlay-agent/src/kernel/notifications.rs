@@ -5,25 +5,16 @@ use std::io;
 use netlink::{Message, messages, read_u16};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{
-    self, AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
+    AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
     RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH, sock_filter, sock_fprog,
 };
 use nix::sys::socket::setsockopt;
-use nix::{setsockopt_impl, sockopt_impl};
 
 use crate::notifications::Notifications;
+use crate::socket_filter::AttachFilter;
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
-
-sockopt_impl!(
-    /// A program of classic BPF that selects the datagrams of a socket, see socket(7).
-    AttachFilter,
-    SetOnly,
-    libc::SOL_SOCKET,
-    libc::SO_ATTACH_FILTER,
-    sock_fprog
-);
 
 /// Subscribes to what can matter to an overlay.
 ///

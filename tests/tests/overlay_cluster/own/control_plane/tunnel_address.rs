@@ -79,6 +79,8 @@ fn a_tunnel_has_its_address_again_after_a_loss_and_a_configured_one_never_change
         eventually("the tunnel has its address", || {
             Some(tunnel_address(&second)).filter(|local| local == "172.30.0.2").ok_or_else(String::new)
         });
+        // The other host still lists this one at its public address.
+        let _new = second.connect("shop", "new");
         wait_until_reached(&web, db, option);
         let log = second.read_file("/run/agent.log").unwrap();
         assert_eq!(log.contains("the tunnel address has changed"), !is_configured, "{option}: {log}");
