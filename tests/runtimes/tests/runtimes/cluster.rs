@@ -89,7 +89,7 @@ mod others {
         assert_containers_talk(
             "docker",
             "-d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16",
-            "--pull=never",
+            "--pull=never --dns 169.254.53.53",
         );
     }
 }
