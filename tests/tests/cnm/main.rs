@@ -10,6 +10,7 @@ mod create;
 mod damaged_state;
 mod demo;
 mod docker_commands;
+mod documents;
 mod examples;
 mod graph;
 mod install;

@@ -59,7 +59,7 @@ impl Site<'_> {
         let [first, second] = self.hosts;
         match disturbance {
             "the router restarts" | "the router gets another range" => {
-                let stopped = server.take().unwrap();
+                let stopped = server.take().expect("a running server");
                 stopped.signal(Signal::SIGTERM);
                 let _ = stopped.finish();
                 self.lan.router.write_file(LEASES, "");

@@ -109,9 +109,9 @@ impl Member {
     pub(super) fn connect(&self, network: &str, name: &str) -> (Sandbox, IpAddr) {
         self.wait_for_network(network);
         let sandbox = self.sandbox(name);
-        let result: Value = serde_json::from_str(&self.cnm(&format!("--json connect {network} {name}"))).unwrap();
+        let result: Value = serde_json::from_str(&self.cnm(&format!("--json connect {network} {name}"))).expect("JSON");
         let address = result["ips"][0]["address"].as_str().and_then(|address| address.split('/').next());
-        (sandbox, address.unwrap().parse().unwrap())
+        (sandbox, address.and_then(|address| address.parse().ok()).expect("an address"))
     }
 
     /// Waits until `cnm status` has exit status 0.

@@ -23,12 +23,12 @@ mod scale {
         let process = host.processes().into_iter().find(|(_, line)| line.contains(daemon));
         let (id, _) = process.unwrap_or_else(|| panic!("{daemon} does not run"));
         // Unlike the counters in `status`, this one is exact.
-        let memory = fs::read_to_string(format!("/proc/{id}/smaps_rollup")).unwrap();
-        let memory = memory.lines().find_map(|line| line.strip_prefix("Anonymous:")).unwrap();
+        let memory = fs::read_to_string(format!("/proc/{id}/smaps_rollup")).expect("a running process");
+        let memory = memory.lines().find_map(|line| line.strip_prefix("Anonymous:")).expect("its memory");
         (
             id,
-            memory.trim_end_matches("kB").trim().parse().unwrap(),
-            fs::read_dir(format!("/proc/{id}/fd")).unwrap().count(),
+            memory.trim_end_matches("kB").trim().parse().expect("a number"),
+            fs::read_dir(format!("/proc/{id}/fd")).expect("its descriptors").count(),
         )
     }
 
