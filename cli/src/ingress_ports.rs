@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_protocol::status::Status;
+use agent_protocol::{Endpoint, IngressPort};
 use model::Protocol;
 
 /// A port that all hosts of an overlay publish.
@@ -15,14 +16,65 @@ pub(crate) struct PublishedPort {
     pub(crate) containers: Vec<String>,
 }
 
+/// The shortest range of ports that [`port_rows`] shows in one row.
+const MIN_RANGE: usize = 17;
+
 /// The ports in the answer of `overlay-agent`.
 pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
+    let port = |((network, port, protocol), containers): ((&str, u16, u8), Vec<String>)| PublishedPort {
+        network: network.to_owned(),
+        port: format!("{port}/{}", protocol_name(protocol)),
+        containers,
+    };
+    containers_by_port(status, |_, _| "").into_iter().map(port).collect()
+}
+
+/// Network, port and containers of each port or long range, with the reason why a container gets no connections.
+pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
+    let ports = containers_by_port(status, |endpoint, port| {
+        // A server that listens in one family only is not closed.
+        let mut families = endpoint.ports.range(first_of(port)..).take_while(|other| first_of(other) == first_of(port));
+        match (endpoint.drained, families.all(|port| port.closed)) {
+            (true, _) => ", drained",
+            (false, true) => ", not listening",
+            (false, false) => "",
+        }
+    });
+    let mut ports: Vec<_> = ports
+        .into_iter()
+        .map(|((network, port, protocol), containers)| (network, protocol, port, containers))
+        .collect();
+    ports.sort();
+
+    let mut rows = BTreeMap::new();
+    for range in ports.chunk_by(|a, b| (a.0, a.1, a.2.checked_add(1), &a.3) == (b.0, b.1, Some(b.2), &b.3)) {
+        for row in range.chunks(if range.len() < MIN_RANGE { 1 } else { range.len() }) {
+            let (network, protocol, first, containers) = &row[0];
+            let last = row[1..].last().map(|(_, _, last, _)| format!("-{last}")).unwrap_or_default();
+            let port = format!("{first}{last}/{}", protocol_name(*protocol));
+            rows.insert((network, first, protocol), [(*network).to_owned(), port, containers.join(", ")]);
+        }
+    }
+    rows.into_values().collect()
+}
+
+/// The lowest value that a port of the hosts can have in the ports of an endpoint.
+fn first_of(port: &IngressPort) -> IngressPort {
+    IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
+}
+
+/// The containers by network, port and protocol, each with its host and a remark.
+fn containers_by_port(
+    status: &Status,
+    remark: impl Fn(&Endpoint, &IngressPort) -> &'static str,
+) -> BTreeMap<(&str, u16, u8), Vec<String>> {
     let mut ports: BTreeMap<(&str, u16, u8), Vec<String>> = BTreeMap::new();
     for network in &status.networks {
         for located in &network.endpoints {
             for port in &located.endpoint.ports {
                 let containers = ports.entry((&network.definition.name, port.port, port.protocol)).or_default();
-                let text = format!("{} ({})", located.endpoint.short_name(), located.host);
+                let (name, remark) = (located.endpoint.short_name(), remark(&located.endpoint, port));
+                let text = format!("{name} ({}{remark})", located.host);
                 // A container with IPv4 and IPv6 has the port twice.
                 if !containers.contains(&text) {
                     containers.push(text);
@@ -30,11 +82,11 @@ pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
             }
         }
     }
-    let port = |((network, port, protocol), containers): ((&str, u16, u8), Vec<String>)| {
-        let protocol = Protocol::of_number(protocol).map_or_else(|| protocol.to_string(), |known| known.to_string());
-        PublishedPort { network: network.to_owned(), port: format!("{port}/{protocol}"), containers }
-    };
-    ports.into_iter().map(port).collect()
+    ports
+}
+
+fn protocol_name(number: u8) -> String {
+    Protocol::of_number(number).map_or_else(|| number.to_string(), |known| known.to_string())
 }
 
 #[cfg(test)]

@@ -58,6 +58,11 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
         Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
         Command::Overlay => require_root().and_then(|()| overlay::overlay(style)),
+        Command::Drain { container } => {
+            require_root()?;
+            docker_driver::catch_up(&runtime, Containers::New);
+            commands::drain::drain(&runtime, &container, style)
+        }
         Command::Completion { shell } => {
             let script = arguments::completion(shell);
             Ok(Output::new(script.clone(), json!({"script": script})))

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+mod checksum;
 mod clock;
 pub mod cluster;
 pub mod config;

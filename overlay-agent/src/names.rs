@@ -4,6 +4,7 @@
 //! the other hosts, and writes the names that it receives to separate files. A container that is connected without
 //! `dnsname` has only the id and name in the alias of its link.
 
+use std::collections::HashSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -52,12 +53,10 @@ pub(crate) fn add_local(networks: &mut LocalNetworks) -> Result<(), KernelError>
     for network in networks.values_mut() {
         let names_by_address = Directory::unlocked().local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
-            for name in addresses.iter().filter_map(|address| names_by_address.get(address)).flatten() {
-                // Skip the first, the container id: a name may be equal to it.
-                if !names.iter().skip(1).any(|listed| listed == name) {
-                    names.push(name.clone());
-                }
-            }
+            // Skip the first, the container id: a name may be equal to it.
+            let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
+            let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
+            names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());
         }
     }
     Ok(())

@@ -1,12 +1,16 @@
-//! Finds the hosts to which packets of an overlay are too large, or do not arrive at all.
+//! Measures the paths to the other hosts of each overlay: whether packets arrive, how fast, and how large they may be.
 //!
 //! A router on the way drops or fragments large packets. Small ones still arrive, so without this check it looks like a
 //! problem of the application. And heartbeats of a host may arrive although its tunnel address is wrong, or a firewall
 //! drops VXLAN packets.
+//!
+//! A path that works costs a ping to the other host's gateway. It is inside of the overlay, so it needs only the VXLAN
+//! port, and no ICMP between the hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::time::Duration;
 
 use model::{ENCRYPTED_UNDERLAY, Vxlan};
@@ -16,127 +20,231 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::kernel::OverlayTables;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
-use crate::ping;
+use crate::ping::{self, Destination, Pinger};
 use crate::problem::{Problem, network_problem};
 
-/// How often a path is measured again, because the routes can change.
-const INTERVAL: Duration = Duration::from_secs(600);
-/// How often a path is measured again if the packets are too large for it.
-const TOO_LARGE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long after a measurement without an answer the next one may begin. The host may have joined a moment ago.
+/// How often a path is measured. The time is random, so that the pings to hundreds of hosts are spread.
+const INTERVAL: Range<Duration> = Duration::from_secs(12)..Duration::from_secs(18);
+/// How long after a measurement without an answer the next one begins. The host may have joined a moment ago.
 const FAILURE_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the MTU is measured again, because the routes can change.
+const MTU_INTERVAL: Duration = Duration::from_secs(600);
+/// How often the MTU is measured again if the packets are too large.
+const TOO_LARGE_INTERVAL: Duration = Duration::from_secs(60);
+/// How many measurements run at once. Each has a raw socket, and the kernel looks at all of them for each reply.
+const MAX_RUNNING: usize = 64;
+/// The round-trip time that the timeout assumes for a path that has never answered: that of a satellite link.
+const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(600);
+/// A longer round-trip time is measured three times, because a busy CPU may have delayed the reply.
+const SHORT_ROUND_TRIP: Duration = Duration::from_millis(1);
+/// How many round-trip times of a path are kept.
+const SAMPLES: usize = 4;
 
 /// The path to another host in an overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Path {
+    /// The address of the other host's agent.
+    agent: SocketAddr,
     vni: Vni,
     /// Tunnel address of the other host.
     vtep: IpAddr,
     /// Size of the largest packets in bytes, with all headers.
     size: usize,
-    /// The other host's address in the overlay, and the index of this host's bridge. `None` if the hosts cannot ping
-    /// each other there.
-    gateway: Option<(IpAddr, u32)>,
+    /// The other host's address in the overlay. `None` if the hosts cannot ping each other there.
+    gateway: Option<Destination>,
 }
 
 /// What is wrong with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// The host does not answer at its tunnel address.
+    /// The host answers neither at its tunnel address nor in the overlay.
     Unreachable,
-    /// It answers there, but not in the overlay.
+    /// It answers at its tunnel address, but not in the overlay.
     VxlanIsDropped,
     /// Packets may have only this size.
     Mtu(usize),
 }
 
 /// The result of a measurement.
-#[derive(Debug, Clone, Copy)]
-struct Measured {
+#[derive(Debug, Clone, Copy, Default)]
+struct Measurement {
     fault: Option<Fault>,
-    /// Whether the measurement before had the same result.
+    round_trip: Option<Duration>,
+    /// Whether the MTU was measured.
+    has_mtu: bool,
+}
+
+/// What is known about a path.
+#[derive(Default)]
+struct PathState {
+    /// The name of the other host.
+    host: String,
+    /// Whether the host sends heartbeats. If not, the path is not measured.
+    is_alive: bool,
+    fault: Option<Fault>,
+    /// Whether the measurement before had the same fault.
     is_repeated: bool,
-    time: Instant,
+    /// The last round-trip times.
+    round_trips: VecDeque<Duration>,
+    /// When the path and its MTU are measured next. `None`: now.
+    due: Option<Instant>,
+    mtu_due: Option<Instant>,
 }
 
 /// Measures the paths to the other hosts.
 #[derive(Default)]
 pub(crate) struct Paths {
-    /// The paths to the hosts that are alive, each with the name of its host.
-    hosts: BTreeMap<Path, String>,
-    measured: BTreeMap<Path, Measured>,
-    running: JoinSet<(Path, Option<Fault>)>,
+    paths: BTreeMap<Path, PathState>,
+    running: JoinSet<(Path, Measurement)>,
     /// The paths of the `running` measurements.
     started: BTreeSet<Path>,
 }
 
 impl Paths {
-    /// Starts a measurement for each path that has none, or only an old one.
+    /// Follows the hosts of the cluster.
     pub(crate) fn update(&mut self, local: &LocalNetworks, cluster: &Cluster, kernel: &OverlayTables) {
-        self.hosts.clear();
+        let mut previous = std::mem::take(&mut self.paths);
         let members = cluster.members();
         for (&vni, network) in local {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
-            for host in members.others().filter(|host| members.is_alive(host)) {
+            for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
                 let is_merged = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
                     is_merged && has_family && !own_gateways.contains(gateway)
                 });
+                let gateway = gateway.zip(kernel.bridge(vni));
+                let gateway = gateway.map(|(address, bridge)| Destination { address, bridge: Some(bridge) });
 
                 let size = (network.definition.mtu + Vxlan::overhead(record.vtep)) as usize;
-                let path = Path { vni, vtep: record.vtep, size, gateway: gateway.zip(kernel.bridge(vni)) };
-                self.hosts.insert(path, host.record.name.clone());
-            }
-        }
-
-        self.measured.retain(|path, _| self.hosts.contains_key(path));
-        for &path in self.hosts.keys() {
-            if !self.measured.get(&path).is_some_and(Measured::is_recent) && self.started.insert(path) {
-                // Without CAP_NET_RAW, nothing can be measured.
-                self.running.spawn(async move { (path, measure(path).await.unwrap_or(None)) });
+                let path = Path { agent: host.address, vni, vtep: record.vtep, size, gateway };
+                let state = previous.remove(&path).unwrap_or_default();
+                let (host, is_alive) = (host.record.name.clone(), members.is_alive(host));
+                self.paths.insert(path, PathState { host, is_alive, ..state });
             }
         }
     }
 
-    /// Waits until a measurement ends. Returns whether any was running. Can be cancelled.
-    pub(crate) async fn measured(&mut self) -> bool {
-        let Some(Ok((path, fault))) = self.running.join_next().await else { return false };
-        self.started.remove(&path);
-        let is_repeated = self.measured.get(&path).is_some_and(|before| before.fault == fault);
-        self.measured.insert(path, Measured { fault, is_repeated, time: Instant::now() });
-        true
+    /// Starts the measurements that are due.
+    pub(crate) fn measure_due(&mut self) {
+        let now = Some(Instant::now());
+        for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.due <= now) {
+            if self.started.len() < MAX_RUNNING && self.started.insert(path) {
+                let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
+                let measurement = measure(path, ping::extend_timeout(ping::TIMEOUT, round_trip), state.mtu_due <= now);
+                // Without CAP_NET_RAW, nothing can be measured.
+                self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
+            }
+        }
+    }
+
+    /// Waits until a measurement has changed the problem of a path, or found its first round-trip time. Returns `false`
+    /// when none is running. Can be cancelled.
+    pub(crate) async fn changed(&mut self) -> bool {
+        while let Some(Ok((path, measurement))) = self.running.join_next().await {
+            self.started.remove(&path);
+            let Some(state) = self.paths.get_mut(&path) else { continue };
+            let before = (state.confirmed_fault(), state.round_trips.is_empty());
+            state.add(measurement);
+            if (state.confirmed_fault(), state.round_trips.is_empty()) != before {
+                return true;
+            }
+        }
+        false
     }
 
     /// The hosts to which packets are too large, or do not arrive.
     pub(crate) fn problems(&self, local: &LocalNetworks) -> Vec<Problem> {
-        let problems = self.measured.iter().filter_map(|(path, Measured { fault, is_repeated, .. })| {
-            let fault = fault.filter(|fault| *is_repeated || matches!(fault, Fault::Mtu(_)))?;
-            Some(problem(local.get(&path.vni)?, self.hosts.get(path)?, *path, fault))
+        let problems = self.paths.iter().filter_map(|(path, state)| {
+            Some(problem(local.get(&path.vni)?, &state.host, *path, state.confirmed_fault()?))
         });
         problems.collect()
     }
+
+    /// The addresses in the overlays of the host with this agent.
+    pub(crate) fn gateways_of(&self, agent: SocketAddr) -> impl Iterator<Item = Destination> {
+        self.paths.keys().filter(move |path| path.agent == agent).filter_map(|path| path.gateway)
+    }
+
+    /// The longest recent round-trip time to the host with this agent, or to any host. Zero if none is known.
+    pub(crate) fn longest_round_trip(&self, agent: Option<SocketAddr>) -> Duration {
+        let selected = self.paths.iter().filter(|(path, _)| agent.is_none_or(|agent| path.agent == agent));
+        selected.flat_map(|(_, state)| &state.round_trips).copied().max().unwrap_or_default()
+    }
+
+    /// The shortest recent round-trip time to each tunnel address.
+    pub(crate) fn round_trips(&self) -> BTreeMap<IpAddr, Duration> {
+        let mut shortest = BTreeMap::new();
+        for (path, state) in &self.paths {
+            for &time in &state.round_trips {
+                shortest.entry(path.vtep).and_modify(|known| *known = time.min(*known)).or_insert(time);
+            }
+        }
+        shortest
+    }
 }
 
-impl Measured {
-    fn is_recent(&self) -> bool {
-        let interval = match self.fault {
-            None => INTERVAL,
-            Some(Fault::Mtu(_)) => TOO_LARGE_INTERVAL,
-            Some(Fault::Unreachable | Fault::VxlanIsDropped) => FAILURE_INTERVAL,
+impl PathState {
+    fn add(&mut self, Measurement { fault, round_trip, has_mtu }: Measurement) {
+        let now = Instant::now();
+        let has_failed = matches!(fault, Some(Fault::Unreachable | Fault::VxlanIsDropped));
+        self.due = Some(now + if has_failed { FAILURE_INTERVAL } else { rand::random_range(INTERVAL) });
+        if has_failed {
+            self.mtu_due = None;
+        } else if has_mtu {
+            self.mtu_due = Some(now + if fault.is_some() { TOO_LARGE_INTERVAL } else { MTU_INTERVAL });
+        }
+
+        if has_failed || has_mtu || self.mtu_due.is_none() {
+            self.is_repeated = self.fault == fault;
+            self.fault = fault;
+        }
+
+        self.round_trips.extend(round_trip);
+        if self.round_trips.len() > SAMPLES {
+            self.round_trips.pop_front();
+        }
+    }
+
+    /// The fault that is reported. Pings must have failed twice.
+    fn confirmed_fault(&self) -> Option<Fault> {
+        self.fault.filter(|fault| self.is_alive && (self.is_repeated || matches!(fault, Fault::Mtu(_))))
+    }
+}
+
+/// Pings a host, in the overlay if possible. `timeout` is that of each ping.
+async fn measure(path: Path, timeout: Duration, with_mtu: bool) -> io::Result<Measurement> {
+    let Path { agent, vtep, size, gateway, .. } = path;
+    let mut pinger = Pinger::open(gateway.unwrap_or(vtep.into()), timeout)?;
+    let Some(mut round_trip) = pinger.echo(0).await else {
+        let fault = match gateway {
+            Some(_) if ping::round_trip(vtep, timeout).await?.is_some() => Some(Fault::VxlanIsDropped),
+            // The heartbeats show that the address works, so a firewall drops only the pings.
+            None if vtep == agent.ip() => None,
+            Some(_) | None => Some(Fault::Unreachable),
         };
-        self.time.elapsed() < interval
+        return Ok(Measurement { fault, ..Measurement::default() });
+    };
+    for _ in 0..2 {
+        if round_trip > SHORT_ROUND_TRIP {
+            round_trip = pinger.echo(0).await.map_or(round_trip, |time| time.min(round_trip));
+        }
     }
+
+    let mtu = if with_mtu { measure_mtu(path, ping::extend_timeout(ping::TIMEOUT, round_trip)).await? } else { None };
+    let fault = mtu.filter(|mtu| *mtu < size).map(Fault::Mtu);
+    Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
-async fn measure(Path { vtep, size, gateway, .. }: Path) -> io::Result<Option<Fault>> {
-    let Some(mtu) = ping::path_mtu(vtep, size).await? else { return Ok(Some(Fault::Unreachable)) };
-    if mtu < size {
-        return Ok(Some(Fault::Mtu(mtu)));
-    }
-    let Some((address, bridge)) = gateway else { return Ok(None) };
-    Ok((!ping::answers_in_overlay(address, bridge).await?).then_some(Fault::VxlanIsDropped))
+/// The size of the largest packets that arrive, with all headers. `None` if the host does not answer.
+async fn measure_mtu(Path { vtep, size, gateway, .. }: Path, timeout: Duration) -> io::Result<Option<usize>> {
+    let outside = Pinger::open(vtep.into(), timeout)?.path_mtu(size).await;
+    let (None, Some(gateway)) = (outside, gateway) else { return Ok(outside) };
+
+    // In the overlay, the pings find dropped packets, but not fragmented ones.
+    let overhead = Vxlan::overhead(vtep) as usize;
+    Ok(Pinger::open(gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
 }
 
 fn problem(network: &LocalNetwork, host: &str, Path { vni, vtep, size, .. }: Path, fault: Fault) -> Problem {
@@ -147,16 +255,22 @@ fn problem(network: &LocalNetwork, host: &str, Path { vni, vtep, size, .. }: Pat
             if is_encrypted {
                 "open the UDP port of WireGuard on both hosts and between them: 4795, or the one after `port` of overlay-agent. If a \
                  firewall drops pings, accept ICMPv6 echo requests"
+                    .to_owned()
             } else {
-                "run `cnm overlay` on that host: it may have another address, or be behind NAT. If a firewall drops pings, accept ICMP \
-                 echo requests between the hosts"
-            }
-            .to_owned(),
+                format!(
+                    "open UDP port {port} in the firewalls of both hosts and between them. If it is open, run `cnm overlay` on that \
+                     host: it may have another address, or be behind NAT"
+                )
+            },
         ),
         Fault::VxlanIsDropped => (
-            format!("{host} answers pings at its tunnel address, but not in the network, so its containers may be unreachable"),
+            format!(
+                "{host} answers pings at its tunnel address, but not in the network, so its containers may be unreachable"
+            ),
             if is_encrypted {
-                format!("accept UDP port {port} in the firewalls of both hosts, for packets from the interface {ENCRYPTED_UNDERLAY}")
+                format!(
+                    "accept UDP port {port} in the firewalls of both hosts, for packets from the interface {ENCRYPTED_UNDERLAY}"
+                )
             } else {
                 format!("open UDP port {port} in the firewalls of both hosts and between them")
             },

@@ -8,16 +8,17 @@ use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use nix::{setsockopt_impl, sockopt_impl};
 use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 
-/// `ICMP_ECHO` with its checksum. Identifier and sequence number are 0.
-const ECHO4: [u8; 8] = [8, 0, 0xf7, 0xff, 0, 0, 0, 0];
-/// `ICMPV6_ECHO_REQUEST`. The kernel adds the checksum.
-const ECHO6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0, 0];
-/// How often a request is sent, because requests and answers can be lost.
+use crate::checksum::checksum;
+
+/// How often a request is sent, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
-/// How many requests of one size are sent until it counts as too large.
-const ATTEMPTS: usize = 5;
+/// How long a near host has to answer one of five requests.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
+/// The length of an echo request without data.
+const ECHO_HEADER: usize = 8;
 
 sockopt_impl!(
     /// Whether packets of an IPv4 socket may be fragmented, see ip(7).
@@ -45,7 +46,26 @@ sockopt_impl!(
     libc::c_int
 );
 
-/// Sends ICMP echo requests to a host until it answers, and returns the round trip time. `None` if it does not answer
+/// An address of another host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Destination {
+    pub(crate) address: IpAddr,
+    /// For an address in an overlay, the index of its bridge: two overlays may have the same subnet.
+    pub(crate) bridge: Option<u32>,
+}
+
+impl From<IpAddr> for Destination {
+    fn from(address: IpAddr) -> Self {
+        Self { address, bridge: None }
+    }
+}
+
+/// Extends the timeout for a near host to one with this round-trip time. Queues on the way can multiply it.
+pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duration {
+    timeout + round_trip * 3
+}
+
+/// Sends ICMP echo requests to a host until it answers, and returns the round-trip time. `None` if it does not answer
 /// within `timeout`.
 ///
 /// The kernel repeats a lost ARP request only after a second. So with a shorter `timeout`, a host that is not in the
@@ -54,49 +74,7 @@ sockopt_impl!(
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
 pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
-    let socket = open_raw_socket(host)?;
-    // Fails if there is no route to the host.
-    if socket.connect(SocketAddr::new(host, 0)).await.is_err() {
-        return Ok(None);
-    }
-
-    let request = if host.is_ipv4() { &ECHO4 } else { &ECHO6 };
-    let exchange = async {
-        loop {
-            let start = Instant::now();
-            // Ignore errors: they are those of previous requests, like "no route to host" from a router.
-            let _ = socket.send(request).await;
-            if time::timeout(INTERVAL, receive_packet(&socket)).await.is_ok() {
-                return start.elapsed();
-            }
-        }
-    };
-    Ok(time::timeout(timeout, exchange).await.ok())
-}
-
-/// Whether a host answers within `timeout`, at its own address or through the tunnels: the first one may have changed,
-/// or be behind NAT.
-///
-/// Without the capability `CAP_NET_RAW`, it does not.
-pub(crate) async fn answers(address: IpAddr, tunnel: Option<IpAddr>, timeout: Duration) -> bool {
-    let (outside, tunnel) = tokio::join!(answers_at(Some(address), timeout), answers_at(tunnel, timeout));
-    outside || tunnel
-}
-
-async fn answers_at(address: Option<IpAddr>, timeout: Duration) -> bool {
-    let Some(address) = address else { return false };
-    matches!(round_trip(address, timeout).await, Ok(Some(_)))
-}
-
-/// Whether an address answers in an overlay. `bridge` is the index of its bridge: two overlays may have the same
-/// subnet.
-///
-/// # Errors
-/// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`, or if the bridge was deleted.
-pub(crate) async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Result<bool> {
-    let socket = open_raw_socket(address)?;
-    setsockopt(&socket, BindToIfindex, &bridge.cast_signed())?;
-    Ok(socket.connect(SocketAddr::new(address, 0)).await.is_ok() && answers_size(&socket, address, 0).await)
+    Ok(Pinger::open(host.into(), timeout)?.echo(0).await)
 }
 
 /// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at
@@ -105,30 +83,140 @@ pub(crate) async fn answers_in_overlay(address: IpAddr, bridge: u32) -> io::Resu
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
 pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
-    let socket = open_raw_socket(host)?;
-    forbid_fragments(&socket, host)?;
-    if socket.connect(SocketAddr::new(host, 0)).await.is_err() {
-        return Ok(None);
+    Ok(Pinger::open(host.into(), TIMEOUT)?.path_mtu(size).await)
+}
+
+/// Whether a host answers within `timeout`. Its `other` addresses are only pinged if it does not answer at once.
+///
+/// Without the capability `CAP_NET_RAW`, it does not.
+pub(crate) async fn answers(address: IpAddr, others: Vec<Destination>, timeout: Duration) -> bool {
+    let delayed = others.into_iter().map(|destination| (destination, INTERVAL));
+    let mut pings = JoinSet::new();
+    for (destination, delay) in delayed.chain([(address.into(), Duration::ZERO)]) {
+        pings.spawn(async move {
+            time::sleep(delay).await;
+            let Ok(mut pinger) = Pinger::open(destination, timeout.saturating_sub(delay)) else { return false };
+            // Any ICMP packet of the host counts, for example "port unreachable" for its stopped agent.
+            pinger.exchange(0, |_| Some(0)).await.is_some()
+        });
     }
 
-    let smallest = if host.is_ipv4() { 20 + ECHO4.len() } else { 40 + ECHO6.len() };
-    loop {
-        if answers_size(&socket, host, size).await {
-            return Ok(Some(size));
+    while let Some(has_answered) = pings.join_next().await {
+        if has_answered.unwrap_or_default() {
+            return true;
         }
-        if !answers_size(&socket, host, smallest).await {
-            return Ok(None);
-        }
+    }
+    false
+}
 
-        let (mut largest, mut too_large) = (smallest, size);
-        while too_large - largest > 1 {
-            let middle = largest.midpoint(too_large);
-            if answers_size(&socket, host, middle).await { largest = middle } else { too_large = middle }
+/// A socket for echo requests to one address.
+pub(crate) struct Pinger {
+    socket: UdpSocket,
+    address: IpAddr,
+    /// How long a request is repeated.
+    timeout: Duration,
+    /// Identifier and sequence number of the next request. Each raw socket receives the replies to all others, too.
+    number: u32,
+}
+
+impl Pinger {
+    /// Opens a raw socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
+    ///
+    /// # Errors
+    /// Without the capability `CAP_NET_RAW`.
+    pub(crate) fn open(Destination { address, bridge }: Destination, timeout: Duration) -> io::Result<Self> {
+        let (family, protocol) = match address {
+            IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp),
+            IpAddr::V6(_) => (AddressFamily::Inet6, SockProtocol::IcmpV6),
+        };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        // tokio has no type for raw sockets. Its UDP socket calls the same send(2) and recv(2).
+        let socket = UdpSocket::from_std(socket(family, SockType::Raw, flags, protocol)?.into())?;
+
+        forbid_fragments(&socket, address)?;
+        if let Some(bridge) = bridge {
+            setsockopt(&socket, BindToIfindex, &bridge.cast_signed())?;
         }
-        // If this size arrives now, the host was disconnected for a moment.
-        if !answers_size(&socket, host, too_large).await {
-            return Ok(Some(largest));
+        Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
+    }
+
+    /// The round-trip time of echo requests of `size` bytes with the IP header. `None` without a reply.
+    pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
+        let (address, first) = (self.address, self.number);
+        self.exchange(size, |packet| Some(reply_number(packet, address)?.wrapping_sub(first) as usize)).await
+    }
+
+    /// Finds out how large packets may be: up to `size` bytes with the IP header. `None` if no size is answered.
+    pub(crate) async fn path_mtu(&mut self, size: usize) -> Option<usize> {
+        loop {
+            if self.echo(size).await.is_some() {
+                return Some(size);
+            }
+            self.echo(0).await?;
+
+            let (mut largest, mut too_large) = (self.ip_header() + ECHO_HEADER, size);
+            while too_large - largest > 1 {
+                let middle = largest.midpoint(too_large);
+                if self.echo(middle).await.is_some() { largest = middle } else { too_large = middle }
+            }
+            // If this size arrives now, the host was disconnected for a moment.
+            if self.echo(too_large).await.is_none() {
+                return Some(largest);
+            }
         }
+    }
+
+    /// Repeats a request until a packet answers one, and returns the time since that request. `answered` says which
+    /// request a packet answers, counted from 0.
+    async fn exchange(&mut self, size: usize, answered: impl Fn(&[u8]) -> Option<usize>) -> Option<Duration> {
+        // Fails if there is no route. From now on, packets of other hosts are not received.
+        self.socket.connect(SocketAddr::new(self.address, 0)).await.ok()?;
+        while self.socket.try_recv(&mut []).is_ok() {}
+
+        let mut sent: Vec<Instant> = Vec::new();
+        let mut remaining = self.timeout;
+        while !remaining.is_zero() {
+            let request = self.next_request(size);
+            sent.push(Instant::now());
+            // Ignore errors: the packet is too large for the interface, or a router has refused a previous one.
+            let _ = self.socket.send(&request).await;
+
+            let reply = async {
+                // The rest of a longer packet is not needed.
+                let mut packet = [0; 128];
+                loop {
+                    // The kernel reports each error of a request once.
+                    let Ok(length) = self.socket.recv(&mut packet).await else { continue };
+                    if let Some(time) = answered(&packet[..length]).and_then(|request| sent.get(request)) {
+                        return time.elapsed();
+                    }
+                }
+            };
+            if let Ok(round_trip) = time::timeout(remaining.min(INTERVAL), reply).await {
+                return Some(round_trip);
+            }
+            remaining = remaining.saturating_sub(INTERVAL);
+        }
+        None
+    }
+
+    fn next_request(&mut self, size: usize) -> Vec<u8> {
+        /// `ICMP_ECHO` and `ICMPV6_ECHO_REQUEST`.
+        const REQUEST4: u8 = 8;
+        const REQUEST6: u8 = 128;
+        let kind = if self.address.is_ipv4() { REQUEST4 } else { REQUEST6 };
+        let mut request = [[kind, 0, 0, 0], self.number.to_be_bytes()].concat();
+        self.number = self.number.wrapping_add(1);
+
+        // The kernel replaces the checksum of ICMPv6. Zeros do not change it.
+        let sum = checksum(&request);
+        request[2..4].copy_from_slice(&sum);
+        request.resize(size.saturating_sub(self.ip_header()).max(ECHO_HEADER), 0);
+        request
+    }
+
+    const fn ip_header(&self) -> usize {
+        if self.address.is_ipv4() { 20 } else { 40 }
     }
 }
 
@@ -143,63 +231,13 @@ pub(crate) fn forbid_fragments(socket: &UdpSocket, host: IpAddr) -> nix::Result<
     setsockopt(socket, sockopt::Ipv6DontFrag, &true)
 }
 
-/// Whether the host answers echo requests of `size` bytes with the IP header.
-async fn answers_size(socket: &UdpSocket, host: IpAddr, size: usize) -> bool {
-    let (header, ip_header) = if host.is_ipv4() { (ECHO4, 20) } else { (ECHO6, 40) };
-    // Zeros do not change the checksum.
-    let mut request = header.to_vec();
-    request.resize(size.saturating_sub(ip_header).max(header.len()), 0);
-
-    let answer = async {
-        let mut packet = vec![0; size + 60];
-        loop {
-            // The kernel reports each error of a request once.
-            let received = socket.recv(&mut packet).await;
-            if received.is_ok_and(|length| is_answer(&packet[..length], host, request.len())) {
-                return;
-            }
-        }
-    };
-    tokio::pin!(answer);
-
-    for _ in 0..ATTEMPTS {
-        // Fails if the packet is larger than the MTU of the interface.
-        let _ = socket.send(&request).await;
-        if time::timeout(INTERVAL, &mut answer).await.is_ok() {
-            return true;
-        }
-    }
-    false
-}
-
-/// Whether a packet is the answer to an echo request of `length` bytes. Answers to previous requests have another
-/// length.
-fn is_answer(packet: &[u8], host: IpAddr, length: usize) -> bool {
-    /// `ICMP_ECHOREPLY`.
+/// Identifier and sequence number of an echo reply. `None` for other packets.
+fn reply_number(packet: &[u8], host: IpAddr) -> Option<u32> {
+    /// `ICMP_ECHOREPLY` and `ICMPV6_ECHO_REPLY`.
     const REPLY4: u8 = 0;
-    /// `ICMPV6_ECHO_REPLY`.
     const REPLY6: u8 = 129;
     // Raw IPv4 sockets receive the IP header, too. Its length is in its first byte.
-    let (start, kind) = match packet.first() {
-        Some(first) if host.is_ipv4() => (usize::from(first & 15) * 4, REPLY4),
-        _ => (0, REPLY6),
-    };
-    packet.get(start..).is_some_and(|message| message.len() == length && message[0] == kind)
-}
-
-/// Opens a raw socket for ICMP. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
-fn open_raw_socket(host: IpAddr) -> io::Result<UdpSocket> {
-    let (family, protocol) = match host {
-        IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp),
-        IpAddr::V6(_) => (AddressFamily::Inet6, SockProtocol::IcmpV6),
-    };
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    // tokio has no type for raw sockets. Its UDP socket calls the same send(2) and recv(2).
-    UdpSocket::from_std(socket(family, SockType::Raw, flags, protocol)?.into())
-}
-
-/// Waits for any ICMP packet of the host. The socket is connected, so those of other hosts are not received.
-async fn receive_packet(socket: &UdpSocket) {
-    // The kernel reports each error of a request once.
-    while socket.recv(&mut [0; 128]).await.is_err() {}
+    let (start, reply) = if host.is_ipv4() { (usize::from(packet.first()? & 15) * 4, REPLY4) } else { (0, REPLY6) };
+    let &[kind, _, _, _, number @ ..] = packet.get(start..)?.first_chunk::<ECHO_HEADER>()?;
+    (kind == reply).then_some(u32::from_be_bytes(number))
 }

@@ -36,6 +36,14 @@ impl PendingRequest {
         // Ignore errors: the other program does not wait any more.
         let _ = self.response.send(response);
     }
+
+    /// Sends the response after a delay, without waiting for it.
+    pub(crate) fn respond_after(self, delay: Duration, response: Response) {
+        tokio::spawn(async move {
+            sleep(delay).await;
+            self.respond(response);
+        });
+    }
 }
 
 /// Receives the requests of other programs.

@@ -1,5 +1,7 @@
 //! Collects the state of the cluster for `cnm overlay` and the metrics.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
@@ -105,7 +107,15 @@ fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     }
 }
 
-/// Measures the round trip times of all hosts at once.
+/// Adds the round-trip times in the overlays, by tunnel address, to the hosts that are alive.
+pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr, Duration>) {
+    for host in hosts.iter_mut().filter(|host| host.alive) {
+        let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));
+        host.round_trip_seconds = times.min().map(Duration::as_secs_f64);
+    }
+}
+
+/// Measures the round trip times of all hosts at once. A host that does not answer in time keeps the one it has.
 pub(crate) async fn measure_round_trips(hosts: &mut [Host]) {
     let mut pings = JoinSet::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -115,7 +125,8 @@ pub(crate) async fn measure_round_trips(hosts: &mut [Host]) {
 
     while let Some(ended) = pings.join_next().await {
         if let Ok((index, Ok(time))) = ended {
-            hosts[index].round_trip_seconds = time.map(|time| time.as_secs_f64());
+            let measured = time.map(|time| time.as_secs_f64());
+            hosts[index].round_trip_seconds = measured.or(hosts[index].round_trip_seconds);
         }
     }
 }

@@ -88,6 +88,16 @@ pub(crate) enum Command {
     /// The information is that of overlay-agent on this host. Problems with other hosts are listed at the end, for
     /// example a different MTU or key.
     Overlay,
+    /// Send no new ingress connections to a container, before it is stopped
+    ///
+    /// Run it on the container's host. It returns when the other hosts know it. Open connections go on, and the
+    /// container still gets new ones for a port on which no other container listens. It stays drained until it is
+    /// stopped or disconnected.
+    Drain {
+        /// Name or ID of the container, or its sandbox
+        #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
+        container: String,
+    },
     /// Print a script for a shell that completes the commands and options of cnm
     ///
     /// For example, write the script for bash to /etc/bash_completion.d/cnm.

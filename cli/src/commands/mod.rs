@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod connect;
+pub(crate) mod drain;
 pub(crate) mod graph;
 pub(crate) mod install;
 pub(crate) mod network;

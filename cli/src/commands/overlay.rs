@@ -6,7 +6,7 @@ use cni::Error;
 use networks::agent;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
-use crate::ingress_ports::{PublishedPort, ports_of_hosts};
+use crate::ingress_ports::port_rows;
 use crate::output::{Output, Style, escape_control_characters};
 
 /// Asks `overlay-agent` on this host.
@@ -30,9 +30,7 @@ fn text(status: &Status, style: Style) -> String {
         status.networks.iter().flat_map(|network| network.endpoints.iter().map(|one| endpoint_row(one, network)));
     let endpoints: Vec<_> = endpoints.collect();
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
-    let ports = ports_of_hosts(status).into_iter();
-    let ports: Vec<_> =
-        ports.map(|PublishedPort { network, port, containers }| [network, port, containers.join(", ")]).collect();
+    let ports = port_rows(status);
     if !ports.is_empty() {
         let ports: Vec<_> =
             ports.iter().map(|row| row.each_ref().map(|cell| escape_control_characters(cell))).collect();

@@ -53,6 +53,9 @@ pub struct Endpoint {
     /// The ports that all hosts of the network publish for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
+    /// Whether `cnm drain` has taken the container out, so that its ports get no new connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drained: bool,
 }
 
 impl Endpoint {
@@ -82,6 +85,9 @@ pub struct IngressPort {
     pub port: u16,
     /// Address and port of the container.
     pub target: SocketAddr,
+    /// Whether the container refuses connections to the port.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
 }
 
 /// Something that an administrator should correct.
@@ -110,6 +116,11 @@ pub enum Request {
     },
     /// Advertises a network that was created on this host, so that the others can create the same.
     Define(SharedNetwork),
+    /// Sends no new ingress connections to a container of this host. The response comes when the other hosts know it.
+    Drain {
+        /// The names of the host's links to the container.
+        links: Vec<String>,
+    },
     /// Everything that `cnm overlay` shows.
     Status {},
     /// Like [`Request::Status`], after a test of the VXLAN ports of all other hosts. It takes up to four seconds.
@@ -288,6 +299,11 @@ pub enum Response {
     Network {
         /// The network. `None` if no host has it.
         network: Option<SharedNetwork>,
+    },
+    /// The response to [`Request::Drain`].
+    Drained {
+        /// The networks in which the container has ingress ports.
+        drained: BTreeSet<String>,
     },
     /// The response to [`Request::Networks`].
     Networks {

@@ -3,6 +3,7 @@
 //! Like the reference plugin, we change only firewalld's runtime configuration, which is lost when it is reloaded.
 //! `busctl` is a part of systemd. A call needs 5 ms of CPU time, `firewall-cmd` would need 130 ms.
 
+use std::fmt;
 use std::path::Path;
 
 use ipnet::IpNet;
@@ -38,22 +39,62 @@ pub(crate) fn is_running() -> bool {
         && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|answer| answer == "b true")
 }
 
-/// A subnet as firewalld writes it.
-fn source(subnet: &IpNet) -> String {
-    subnet.trunc().to_string()
+/// What belongs to a zone.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Member {
+    /// The packets from a subnet.
+    Source(IpNet),
+    /// The packets from an interface, unless their source is in a zone.
+    Interface(String),
+}
+
+impl Member {
+    /// Its name in firewalld.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Source(subnet) => subnet.trunc().to_string(),
+            Self::Interface(name) => name.clone(),
+        }
+    }
+
+    /// Calls the method for this kind of member: `add` is `addSource` or `addInterface`.
+    fn call(&self, verb: &str, zone: Option<&str>) -> Result<String, KernelError> {
+        let kind = if matches!(self, Self::Source(_)) { "Source" } else { "Interface" };
+        let name = self.name();
+        call(ZONES, &format!("{verb}{kind}"), &Vec::from_iter(zone.into_iter().chain([name.as_str()])))
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {} {}", if matches!(self, Self::Source(_)) { "address" } else { "interface" }, self.name())
+    }
 }
 
 /// Whether firewalld has refused a call with one of these error codes.
-fn has_code(error: &KernelError, codes: [&str; 2]) -> bool {
+fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
 }
 
-/// Adds subnets to a zone. It is no error if they are in it already, or if the administrator has put them into another.
-pub(crate) fn add_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelError> {
-    for source in subnets.iter().map(source) {
-        match call(ZONES, "addSource", &[zone, &source]) {
-            Err(error) if !has_code(&error, ["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
-                let what = format!("firewalld failed to add the address {source} to {zone} zone");
+/// Adds members to a zone. It is no error if they are in it already, or if the administrator has put them into another.
+pub(crate) fn add(zone: &str, members: &[Member]) -> Result<(), KernelError> {
+    for member in members {
+        match member.call("add", Some(zone)) {
+            Err(error) if !has_code(&error, &["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
+                return Err(KernelError { what: format!("firewalld failed to add {member} to {zone} zone"), ..error });
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Removes members from a zone, or from any if `zone` is empty. It is no error if they are not in it.
+pub(crate) fn remove(zone: &str, members: &[Member]) -> Result<(), KernelError> {
+    for member in members {
+        match member.call("remove", Some(zone)) {
+            Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT"]) => {
+                let what = format!("firewalld failed to remove {member} from its zone");
                 return Err(KernelError { what, ..error });
             }
             Ok(_) | Err(_) => {}
@@ -62,29 +103,13 @@ pub(crate) fn add_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelErr
     Ok(())
 }
 
-/// Removes subnets from a zone, or from any if `zone` is empty. It is no error if they are not in it.
-pub(crate) fn remove_sources(zone: &str, subnets: &[IpNet]) -> Result<(), KernelError> {
-    for source in subnets.iter().map(source) {
-        match call(ZONES, "removeSource", &[zone, &source]) {
-            Err(error) if !has_code(&error, ["UNKNOWN_SOURCE", "ZONE_CONFLICT"]) => {
-                return Err(KernelError {
-                    what: format!("firewalld failed to remove the address {source} from its zone"),
-                    ..error
-                });
-            }
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(())
-}
-
-/// Describes which subnets are neither in the zone, nor in another one.
-pub(crate) fn compare(zone: &str, subnets: &[IpNet]) -> Result<Vec<String>, KernelError> {
+/// Describes which members are neither in the zone, nor in another one.
+pub(crate) fn compare(zone: &str, members: &[Member]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for source in subnets.iter().map(source) {
-        let failed = |error| KernelError { what: format!("firewalld failed to look up the address {source}"), ..error };
-        if call(ZONES, "getZoneOfSource", &[&source]).map_err(failed)? == r#"s """# {
-            differences.push(format!("the address {source} is not in firewalld's zone {zone}"));
+    for member in members {
+        let failed = |error| KernelError { what: format!("firewalld failed to look up {member}"), ..error };
+        if member.call("getZoneOf", None).map_err(failed)? == r#"s """# {
+            differences.push(format!("{member} is not in firewalld's zone {zone}"));
         }
     }
     Ok(differences)

@@ -22,7 +22,7 @@ pub use dns_redirection::DnsRedirection;
 pub use firewall::HostFirewall;
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;
-pub use nftables::ingress::ports::{IngressPorts, PortTargets};
+pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use wire::cache::cache_lists;

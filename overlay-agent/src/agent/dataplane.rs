@@ -2,6 +2,8 @@
 //! of the other hosts.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use model::KernelError;
 use tracing::warn;
@@ -27,8 +29,8 @@ pub(super) struct Dataplane {
 }
 
 impl Dataplane {
-    pub(super) fn open() -> Result<Self, KernelError> {
-        let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open()?);
+    pub(super) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
+        let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open(drained_path)?);
         Ok(Self { kernel, ingress, local: LocalNetworks::new(), failures: BTreeSet::new(), is_ingress_deferred: false })
     }
 
@@ -43,7 +45,7 @@ impl Dataplane {
 
         let named = names::add_local(&mut networks);
         self.note_failure(named);
-        let ported = self.ingress.add_local(&cluster.ingress_networks(), &mut networks, &self.kernel);
+        let ported = self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
         self.note_failure(ported);
 
         self.publish(networks, cluster).await
@@ -52,13 +54,30 @@ impl Dataplane {
     /// Advertises the ports that this host's containers have published.
     pub(super) async fn update_ports(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut networks = self.local.clone();
-        if let Err(error) = self.ingress.add_local(&cluster.ingress_networks(), &mut networks, &self.kernel) {
+        if let Err(error) =
+            self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel)
+        {
             warn!("{error}; the agent tries it again within ten seconds");
         }
 
         self.publish(networks, cluster).await?;
         self.write_ingress(cluster);
         Ok(())
+    }
+
+    /// Takes out the container behind some links. Returns the networks in which it has ingress ports.
+    pub(super) fn drain(&mut self, links: &[String]) -> Result<BTreeSet<String>, KernelError> {
+        self.ingress.drain(links, &self.local, &self.kernel)
+    }
+
+    /// Lets the ingress connections to a host wait for it. Call it before the cluster forgets the host.
+    pub(super) fn keep_connections(&mut self, agent: SocketAddr, cluster: &Cluster) {
+        let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
+        for vni in cluster.ingress_networks().into_keys() {
+            if let Some((record, remote)) = host.networks.get(&vni).zip(cluster.remote().get(&vni)) {
+                self.ingress.outages.begin(vni, record.vtep, remote);
+            }
+        }
     }
 
     async fn publish(&mut self, networks: LocalNetworks, cluster: &mut Cluster) -> anyhow::Result<()> {

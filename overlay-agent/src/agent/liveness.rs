@@ -8,12 +8,13 @@ use tokio::task::JoinSet;
 use tracing::info;
 
 use crate::cluster::Members;
-use crate::ping;
+use crate::paths::Paths;
+use crate::ping::{self, Destination};
 
 /// How long a heartbeat must be missing until its host is pinged. Heartbeats are often this late, but a ping costs less
 /// than a late discovery.
 const PING_AFTER: Duration = Duration::from_millis(500);
-/// How long a host has to answer a ping. The kernel repeats a lost ARP request after a second.
+/// How long a near host has to answer a ping. The kernel repeats a lost ARP request after a second.
 const PING_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Pause between two pings of a host that answers although it sends no heartbeats.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,13 +35,17 @@ pub(super) struct Probe {
 
 impl Liveness {
     /// Pings the hosts whose heartbeats are missing.
-    pub(super) fn ping_late_hosts(&mut self, members: &Members) {
+    pub(super) fn ping_late_hosts(&mut self, members: &Members, paths: &Paths) {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
-            let (host, tunnel) = (member.address, members.tunnel_address_of(member));
+            let host = member.address;
             if self.pinged.insert(host) {
+                // Its own address may have changed, or be behind NAT. A firewall may pass only the UDP ports.
+                let tunnel = members.tunnel_address_of(member).map(Destination::from);
+                let others = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
+                let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, it cannot be pinged. Then a host without heartbeats counts as down.
-                    let has_answered = ping::answers(host.ip(), tunnel, PING_TIMEOUT).await;
+                    let has_answered = ping::answers(host.ip(), others, timeout).await;
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }

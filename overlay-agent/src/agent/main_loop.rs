@@ -33,6 +33,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the ingress ports of this host's containers are probed.
+const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `cnm overlay` reports that the address of this host has changed.
 const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
 
@@ -87,7 +89,7 @@ impl<'a> Agent<'a> {
         tokio::spawn(port_test::serve(cluster.members().port().port_tests()));
         Ok(Self {
             cluster,
-            dataplane: Dataplane::open()?,
+            dataplane: Dataplane::open(process.drained_path.clone())?,
             notifications: watch_overlays().context("receive notifications of the kernel")?,
             process,
             state,
@@ -102,6 +104,7 @@ impl<'a> Agent<'a> {
     pub(super) async fn run(mut self) -> anyhow::Result<Exit> {
         let (mut repair, mut tunnels, mut poll) =
             (ticks(REPAIR_INTERVAL), ticks(TUNNEL_INTERVAL), ticks(POLL_INTERVAL));
+        let mut port_probes = ticks(PORT_PROBE_INTERVAL);
         loop {
             let work = tokio::select! {
                 received = self.notifications.changed() => {
@@ -119,8 +122,9 @@ impl<'a> Agent<'a> {
                 _ = repair.tick() => self.on_repair_tick()?,
                 _ = tunnels.tick() => self.on_tunnel_tick(),
                 _ = poll.tick() => self.on_poll_tick().await,
+                _ = port_probes.tick() => if self.dataplane.ingress.probe() { Work::LocalPorts } else { Work::Nothing },
                 Some(probe) = self.liveness.next() => self.on_probe(&probe),
-                true = self.paths.measured() => self.on_path_measured(),
+                true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
                 signal = self.process.signals.next() => self.on_signal(signal),
             };
@@ -152,7 +156,8 @@ impl<'a> Agent<'a> {
             return Work::Exit(Exit::BehindNat);
         }
 
-        self.liveness.ping_late_hosts(self.cluster.members());
+        self.liveness.ping_late_hosts(self.cluster.members(), &self.paths);
+        self.paths.measure_due();
         self.dataplane.restore_firewall(&self.cluster);
         self.respond_to_waiting().await;
         Work::Nothing
@@ -162,6 +167,7 @@ impl<'a> Agent<'a> {
         if !probe.finds_host_down(self.cluster.members()) {
             return Work::Nothing;
         }
+        self.dataplane.keep_connections(probe.host, &self.cluster);
         self.cluster.forget(probe.host);
         self.state.save_hosts(&self.cluster);
         Work::Everything
@@ -173,8 +179,9 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
+        let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.respond(request, Instant::now()).await;
-        Work::Nothing
+        work
     }
 
     fn on_signal(&mut self, signal: Signal) -> Work {

@@ -17,6 +17,8 @@ use crate::{metrics, names};
 /// The configuration of the process, and its inputs that do not depend on an address.
 pub(super) struct Process {
     config_path: PathBuf,
+    /// The file with the containers that `cnm drain` has taken out.
+    pub(super) drained_path: PathBuf,
     pub(super) config: Config,
     pub(super) signals: Signals,
     pub(super) server: Server,
@@ -39,8 +41,10 @@ impl Process {
         }
 
         let (config_path, names_changed) = (config_path.to_owned(), names::watch_files());
+        let drained_path = socket.with_extension("drained");
         Ok(Self {
             config_path,
+            drained_path,
             config,
             signals,
             server,

@@ -6,6 +6,7 @@
 mod admission;
 mod claims;
 mod definition;
+mod endpoint_entries;
 mod ingress;
 mod instance;
 mod known_hosts;

@@ -8,10 +8,9 @@ use chitchat::{ChitchatId, NodeState};
 use model::Mac;
 use tokio::time::Instant;
 
+use super::endpoint_entries::{decode_endpoint, mac_of_key};
 use super::instance::{entries, is_complete, is_joining};
-use super::records::{
-    ChangedEndpoints, EndpointRecord, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode,
-};
+use super::records::{ChangedEndpoints, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode};
 use super::schedule::CHECK_INTERVAL;
 use crate::networks::Vni;
 
@@ -251,16 +250,16 @@ fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Opti
     // Decode only what is new, if no entry that was deleted since then has been removed completely.
     let usable = previous.filter(|source| source.generation == generation && state.last_gc_version() <= source.version);
     let Some(Source { version, .. }) = usable else {
-        let new = entries(state).filter_map(|(key, value)| Some((key.parse().ok()?, decode(value)?))).collect();
+        let macs: BTreeSet<Mac> = entries(state).filter_map(|(key, _)| mac_of_key(key)).collect();
+        let new = macs.into_iter().filter_map(|mac| Some((mac, decode_endpoint(state, mac)?))).collect();
         let old = std::mem::replace(endpoints, new);
         return changed_endpoints(&old, endpoints);
     };
 
     let mut changed = ChangedEndpoints::new();
-    for (key, value) in state.key_values_including_deleted().filter(|(_, value)| value.version > version) {
-        let Ok(mac) = key.parse::<Mac>() else { continue };
-        let new = if value.is_deleted() { None } else { decode::<EndpointRecord>(&value.value) };
-        let old = match new {
+    let new_entries = state.key_values_including_deleted().filter(|(_, value)| value.version > version);
+    for mac in new_entries.filter_map(|(key, _)| mac_of_key(key)).collect::<BTreeSet<Mac>>() {
+        let old = match decode_endpoint(state, mac) {
             Some(record) => endpoints.insert(mac, record),
             None => endpoints.remove(&mac),
         };

@@ -10,11 +10,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::claims::Claims;
+use super::endpoint_entries::encode_endpoints;
 use super::ingress::ingress_subnet;
 use super::instance::Instance;
 use super::members::Members;
 use super::merge::number_endpoints;
-use super::records::{Endpoints, Member, NetworkRecord, encode};
+use super::records::{Endpoints, Member, NetworkRecord};
 use super::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
@@ -195,7 +196,7 @@ impl Subscriptions {
             let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();
             let endpoints = number_endpoints(&network.local, &previous, &remote);
 
-            let written = network.gossip.write(&encode("", &endpoints).collect()).await;
+            let written = network.gossip.write(&encode_endpoints(&endpoints)).await;
             let receivers = members.others().filter(|host| host.networks.contains_key(vni));
             network.gossip.push(&written, receivers.map(|host| host.address));
 

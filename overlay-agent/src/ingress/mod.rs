@@ -5,19 +5,23 @@
 //! all hosts: rules that choose one, and an ingress address with a route for each container on another host.
 
 mod addresses;
+mod drained;
 mod notifications;
+mod outages;
 mod plan;
+mod probes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use agent_protocol::Problem;
 use ipnet::IpNet;
 use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
-use model::{Change, Kernel as _, KernelError, LinkName, Netns, Route, is_ingress_address};
+use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
 
 use crate::clock::STALE_TIME;
@@ -25,8 +29,11 @@ use crate::kernel::OverlayTables;
 use crate::networks::{EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetworks};
 use crate::notifications::Notifications;
 use addresses::{Target, assign};
+use drained::{Drained, container_addresses};
 use notifications::watch_ports;
+use outages::Outages;
 use plan::IngressNetwork;
+use probes::Probes;
 
 /// What this host does with connections to the ports of overlays.
 pub(crate) struct Ingress {
@@ -37,6 +44,13 @@ pub(crate) struct Ingress {
     notifications: Option<Notifications>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
+    /// The firewall's generation before `held` was read, and before `written` was compared. As long as it is the same,
+    /// thousands of ports need not be listed again.
+    held_generation: Option<u32>,
+    written_generation: Option<u32>,
+    probes: Probes,
+    drained: Drained,
+    pub(crate) outages: Outages,
     /// The ports as they were last written. Empty if they are unknown.
     written: IngressPorts,
     /// Whether the kernel is known to have no ports and no hosts.
@@ -45,14 +59,19 @@ pub(crate) struct Ingress {
 }
 
 impl Ingress {
-    /// Opens the kernel of the current network namespace.
-    pub(crate) fn open() -> Result<Self, KernelError> {
+    /// Opens the kernel of the current network namespace. `drained_path` is the file for [`Ingress::drain`].
+    pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
         Ok(Self {
             linux: Linux::open(None)?,
             firewall: HostFirewall::new(linux::is_own_address),
             started: Instant::now(),
             notifications: None,
             held: Vec::new(),
+            held_generation: None,
+            written_generation: None,
+            probes: Probes::default(),
+            drained: Drained::open(drained_path),
+            outages: Outages::default(),
             written: IngressPorts::new(),
             is_cleared: false,
             problems: Vec::new(),
@@ -83,31 +102,117 @@ impl Ingress {
         &self.problems
     }
 
-    /// Writes the published ports of this host's containers to `networks`.
+    /// Probes the ports of this host's containers. Returns whether one has opened or closed.
+    pub(crate) fn probe(&mut self) -> bool {
+        self.probes.repeat()
+    }
+
+    /// Marks the container behind some links as drained. Returns the networks in which it has ports.
+    pub(crate) fn drain(
+        &mut self,
+        names: &[String],
+        local: &LocalNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<BTreeSet<String>, KernelError> {
+        let (mut links, mut networks) = (Vec::new(), BTreeSet::new());
+        for name in names {
+            let Some(link) = self.linux.link(Netns::Host, &LinkName::Name(name.clone()))? else { continue };
+            let Some((_, network)) = local.iter().find(|(vni, _)| kernel.bridge(**vni) == Some(link.master)) else {
+                continue;
+            };
+
+            // The plugin may have published the ports a moment ago.
+            let (addresses, device) =
+                (BTreeSet::from_iter(container_addresses(&link)), self.device(Some(link.master))?);
+            self.read_held_ports()?;
+            if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
+                networks.insert(network.definition.name.clone());
+                links.push(link);
+            }
+        }
+        self.drained.add(&links).map(|()| networks)
+    }
+
+    /// Writes the published ports of this host's containers to `networks`, and whether they take connections.
     pub(crate) fn add_local(
         &mut self,
         ingress: &IngressNetworks,
         networks: &mut LocalNetworks,
+        remote: &RemoteNetworks,
         kernel: &OverlayTables,
     ) -> Result<(), KernelError> {
         if !networks.keys().any(|vni| ingress.contains_key(vni)) {
             return Ok(());
         }
         self.watch()?;
-        self.held = self.firewall.held_ports()?;
+        self.read_held_ports()?;
 
         for (vni, network) in networks.iter_mut().filter(|(vni, _)| ingress.contains_key(vni)) {
             let device = self.device(kernel.bridge(*vni))?;
-            let ports: Vec<&HeldPort> =
-                self.held.iter().filter(|port| port.ingress && device.as_ref() == Some(&port.device)).collect();
+            let mut by_address: BTreeMap<IpAddr, Vec<IngressPort>> = BTreeMap::new();
+            for &HeldPort { protocol, port, target, .. } in self.ingress_ports(device.as_deref()) {
+                let port = IngressPort { protocol: protocol.number(), port, target, closed: false };
+                by_address.entry(target.ip()).or_default().push(port);
+            }
             for endpoint in network.endpoints.values_mut() {
-                let published = ports.iter().filter(|port| endpoint.addresses.contains(&port.target.ip()));
-                endpoint.ports = published
-                    .map(|port| IngressPort { protocol: port.protocol.number(), port: port.port, target: port.target })
-                    .collect();
+                let ports = endpoint.addresses.iter().filter_map(|address| by_address.get(address));
+                endpoint.ports = ports.flatten().copied().collect();
+            }
+        }
+
+        let selected = self.select_networks(ingress, networks, remote, kernel)?;
+        self.probes.set_targets(plan::probe_targets(&selected));
+        self.add_readiness(networks, kernel)
+    }
+
+    /// Marks the closed ports and the drained containers.
+    fn add_readiness(&mut self, networks: &mut LocalNetworks, kernel: &OverlayTables) -> Result<(), KernelError> {
+        let drained = self.drained.addresses(&mut self.linux)?;
+        for (vni, network) in networks {
+            let Some(link) = kernel.bridge(*vni) else { continue };
+            for endpoint in network.endpoints.values_mut() {
+                endpoint.drained = endpoint.addresses.iter().any(|address| drained.contains(&(link, *address)));
+                let ports = endpoint.ports.iter().map(|port| {
+                    let closed = port.protocol == Protocol::Tcp.number() && self.probes.is_closed(link, port.target);
+                    IngressPort { closed, ..*port }
+                });
+                endpoint.ports = ports.collect();
             }
         }
         Ok(())
+    }
+
+    fn read_held_ports(&mut self) -> Result<(), KernelError> {
+        let generation = self.firewall.generation().ok();
+        if generation.is_none() || generation != self.held_generation {
+            self.held = self.firewall.held_ports()?;
+            self.held_generation = generation;
+        }
+        Ok(())
+    }
+
+    /// The ports that the containers behind a bridge publish on all hosts.
+    fn ingress_ports(&self, device: Option<&str>) -> impl Iterator<Item = &HeldPort> {
+        self.held.iter().filter(move |port| port.ingress && device == Some(&port.device))
+    }
+
+    /// The networks with `ingress` whose links exist, and whose other hosts are known.
+    fn select_networks<'a>(
+        &mut self,
+        ingress: &IngressNetworks,
+        local: &'a LocalNetworks,
+        remote: &'a RemoteNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<Vec<IngressNetwork<'a>>, KernelError> {
+        let mut networks = Vec::new();
+        for (&vni, local) in local.iter().filter(|(vni, _)| ingress.contains_key(vni)) {
+            let (Some(link), Some(remote)) = (kernel.bridge(vni), remote.get(&vni)) else { continue };
+            if let Some(device) = self.device(Some(link))? {
+                let unreachable = self.outages.unreachable(vni, remote);
+                networks.push(IngressNetwork { vni, device, link, local, remote, unreachable });
+            }
+        }
+        Ok(networks)
     }
 
     /// The name of a link.
@@ -124,13 +229,8 @@ impl Ingress {
         remote: &RemoteNetworks,
         kernel: &OverlayTables,
     ) -> Result<(), KernelError> {
-        let mut networks = Vec::new();
-        for (&vni, local) in local.iter().filter(|(vni, _)| ingress.contains_key(vni)) {
-            let (Some(link), Some(remote)) = (kernel.bridge(vni), remote.get(&vni)) else { continue };
-            if let Some(device) = self.device(Some(link))? {
-                networks.push(IngressNetwork { vni, device, link, local, remote });
-            }
-        }
+        let networks = self.select_networks(ingress, local, remote, kernel)?;
+        self.probes.set_targets(plan::probe_targets(&networks));
         if networks.is_empty() && self.is_cleared {
             return Ok(());
         }
@@ -180,9 +280,14 @@ impl Ingress {
         addresses: &BTreeMap<Target, IpAddr>,
     ) -> Result<(), KernelError> {
         let (ports, problems) = plan::ports(networks, addresses, &self.held);
-        let previous = std::mem::take(&mut self.written);
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
-        self.firewall.set_ingress_ports(&previous, &ports)?;
+
+        let generation = self.firewall.generation().ok();
+        if ports != self.written || self.written_generation.take() != generation {
+            let previous = std::mem::take(&mut self.written);
+            self.firewall.set_ingress_ports(&previous, &ports)?;
+        }
+        self.written_generation = generation;
 
         for device in ports.values().map(|port| port.device.as_str()).collect::<BTreeSet<_>>() {
             // Answers to 127.0.0.1 arrive at the bridge, and the kernel drops them otherwise. `portmap` does the same.

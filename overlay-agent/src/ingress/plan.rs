@@ -8,8 +8,12 @@ use model::{Family, Protocol, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 
 use super::addresses::Target;
-use crate::networks::{LocalNetwork, RemoteNetwork, Vni, overlap};
+use super::probes::Gateway;
+use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::network_problem;
+
+/// How many ports of a container are probed, in each family. A thousand probes cost 33 ms of CPU time.
+const MAX_PROBED_PORTS: usize = 16;
 
 /// A network of this host whose ports are published on every host.
 pub(super) struct IngressNetwork<'a> {
@@ -19,6 +23,8 @@ pub(super) struct IngressNetwork<'a> {
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
     pub(super) remote: &'a RemoteNetwork,
+    /// What the hosts had that have been unreachable for a short time.
+    pub(super) unreachable: RemoteNetwork,
 }
 
 impl IngressNetwork<'_> {
@@ -28,39 +34,123 @@ impl IngressNetwork<'_> {
 
     /// The addresses of the containers on other hosts that have ports.
     pub(super) fn remote_targets(&self) -> impl Iterator<Item = Target> {
-        let ports = self.remote.endpoints.values().flat_map(|remote| &remote.endpoint.ports);
-        ports.map(|port| (self.vni, port.target.ip()))
+        let endpoints = self.remote.endpoints.values().chain(self.unreachable.endpoints.values());
+        endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
     /// The containers of each port. `addresses` are the ingress addresses of those on other hosts.
-    fn ports(&self, addresses: &BTreeMap<Target, IpAddr>) -> BTreeMap<(Protocol, u16), BTreeSet<SocketAddr>> {
-        let local = self.local.endpoints.values().flat_map(|endpoint| &endpoint.ports).map(|port| (port, port.target));
-        let remote = self.remote.endpoints.values().flat_map(|remote| &remote.endpoint.ports).filter_map(|port| {
-            let address = addresses.get(&(self.vni, port.target.ip()))?;
-            Some((port, SocketAddr::new(*address, port.target.port())))
-        });
-
-        let mut ports: BTreeMap<_, BTreeSet<SocketAddr>> = BTreeMap::new();
-        for (port, target) in local.chain(remote) {
+    fn ports(&self, addresses: &BTreeMap<Target, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
+        let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
+        let mut add = |port: &IngressPort, address: IpAddr, readiness| {
             // A newer version may know other protocols.
             if let Some(protocol) = Protocol::of_number(port.protocol) {
-                ports.entry((protocol, port.port)).or_default().insert(target);
+                let target = SocketAddr::new(address, port.target.port());
+                ports.entry((protocol, port.port)).or_default().entry(target).or_insert(readiness);
+            }
+        };
+
+        for endpoint in self.local.endpoints.values() {
+            endpoint.ports.iter().for_each(|port| add(port, port.target.ip(), Readiness::of(endpoint, port)));
+        }
+        for (network, readiness) in [(self.remote, None), (&self.unreachable, Some(Readiness::Unreachable))] {
+            for RemoteEndpoint { endpoint, .. } in network.endpoints.values() {
+                for port in &endpoint.ports {
+                    let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
+                    add(port, *address, readiness.unwrap_or(Readiness::of(endpoint, port)));
+                }
             }
         }
-        ports
+        ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
     /// The other hosts, with the ingress addresses of each.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         let group = network_group(self.name());
-        let gateways = self.remote.endpoints.iter().filter(|(_, remote)| remote.endpoint.is_gateway());
-        gateways.flat_map(move |(mac, gateway)| {
-            let subnet = self.remote.ingress.get(&gateway.vtep);
-            subnet.into_iter().flat_map(move |subnet| {
-                Family::BOTH.map(|family| IngressHost { group, addresses: ingress_subnet(family, *subnet), mac: *mac })
-            })
+        let gateways = [self.remote, &self.unreachable].into_iter().flat_map(|network| {
+            let gateways = network.endpoints.iter().filter(|(_, remote)| remote.endpoint.is_gateway());
+            gateways.filter_map(|(mac, gateway)| Some((*mac, *network.ingress.get(&gateway.vtep)?)))
+        });
+        gateways.flat_map(move |(mac, subnet)| {
+            Family::BOTH.map(|family| IngressHost { group, addresses: ingress_subnet(family, subnet), mac })
         })
     }
+
+    /// The TCP ports of this host's containers that another container has, too. Only for those, a probe changes where
+    /// connections go.
+    fn shared_ports(&self) -> BTreeSet<SocketAddr> {
+        let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
+        let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
+        let mut containers: BTreeMap<(u16, bool), usize> = BTreeMap::new();
+        for port in self.local.endpoints.values().chain(remote).flat_map(|endpoint| &endpoint.ports).filter(is_tcp) {
+            *containers.entry((port.port, port.target.is_ipv6())).or_default() += 1;
+        }
+
+        let mut shared = BTreeSet::new();
+        for endpoint in self.local.endpoints.values() {
+            for is_v6 in [false, true] {
+                let ports = endpoint.ports.iter().filter(is_tcp).filter(|port| port.target.is_ipv6() == is_v6);
+                let ports = ports.filter(|port| containers[&(port.port, is_v6)] > 1);
+                shared.extend(ports.take(MAX_PROBED_PORTS).map(|port| port.target));
+            }
+        }
+        shared
+    }
+}
+
+/// How well a container can take a new connection to a port, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Listening,
+    /// It listens, but is about to be stopped.
+    Drained,
+    /// It refuses connections.
+    Closed,
+    /// Its host does not answer.
+    Unreachable,
+}
+
+impl Readiness {
+    const fn of(endpoint: &Endpoint, port: &IngressPort) -> Self {
+        match (port.closed, endpoint.drained) {
+            (true, _) => Self::Closed,
+            (false, true) => Self::Drained,
+            (false, false) => Self::Listening,
+        }
+    }
+}
+
+/// Gives new connections to the containers of a port that are the most ready. If all are closed, they refuse at once.
+fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) -> PortTargets {
+    let mut port = PortTargets { device: device.to_owned(), ..PortTargets::default() };
+    for family in Family::BOTH {
+        let containers = containers.iter().filter(|(target, _)| Family::of(target.ip()) == family);
+        let Some(best) = containers.clone().map(|(_, readiness)| *readiness).min() else { continue };
+        let reachable = containers.clone().filter(|(_, readiness)| **readiness != Readiness::Unreachable);
+        port.retries |= best < Readiness::Closed && reachable.count() > 1;
+
+        for (target, readiness) in containers {
+            match *readiness {
+                Readiness::Unreachable => port.unreachable.insert(*target),
+                readiness if readiness == best => port.targets.insert(*target),
+                _ => port.standby.insert(*target),
+            };
+        }
+    }
+    port
+}
+
+/// The ports that are probed, by the gateway that does it.
+pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway, BTreeSet<SocketAddr>> {
+    let mut targets: BTreeMap<Gateway, BTreeSet<SocketAddr>> = BTreeMap::new();
+    for network in networks {
+        for target in network.shared_ports() {
+            if let Some(address) = network.local.gateways().find(|gateway| gateway.is_ipv6() == target.is_ipv6()) {
+                let gateway = Gateway { link: network.link, device: network.device.clone(), address };
+                targets.entry(gateway).or_default().insert(target);
+            }
+        }
+    }
+    targets
 }
 
 /// The hosts of all networks. If two hosts have the same addresses for a moment after a partition, the first one is
@@ -88,37 +178,44 @@ pub(super) fn ports(
         .iter()
         .flat_map(|network| network.ports(addresses).into_iter().map(move |(port, targets)| (network, port, targets)))
         .collect();
-    candidates.sort_by_key(|(network, port, _)| {
-        let is_local = holders(held, *port).any(|holder| holder.ingress && holder.device == network.device);
-        (!is_local, network.vni)
+    let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
+    held.iter().for_each(|holder| by_port.entry((holder.protocol, holder.port)).or_default().push(holder));
+    let holders = |port| by_port.get(&port).into_iter().flatten();
+    candidates.sort_by_cached_key(|(network, port, targets)| {
+        let is_local = holders(*port).any(|holder| holder.ingress && holder.device == network.device);
+        (targets.targets.is_empty(), !is_local, network.vni)
     });
 
-    let (mut ports, mut problems) = (IngressPorts::new(), Vec::new());
+    let mut ports = IngressPorts::new();
+    // The ports that a network does not get, by the network, the protocol and who has them.
+    let mut conflicts: BTreeMap<(Vni, &str, Protocol, String), Vec<u16>> = BTreeMap::new();
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
         let user = match owners.get(&port) {
             Some(owner) => format!("the network {owner}, too"),
-            None if holders(held, port).next().is_some() && holders(held, port).all(|holder| !holder.ingress) => {
+            None if holders(port).next().is_some() && holders(port).all(|holder| !holder.ingress) => {
                 "a container of this host".to_owned()
             }
             None => {
                 owners.insert(port, network.name());
-                ports.insert(port, PortTargets { device: network.device.clone(), targets });
+                ports.insert(port, targets);
                 continue;
             }
         };
 
-        let what = format!("port {number}/{protocol} of this host belongs to {user}");
-        let advice = "connections to this host do not reach the containers of the network; publish another port";
-        problems.push(Problem { host: None, ..network_problem(network.vni, network.name(), "", &what, advice) });
+        if !targets.targets.is_empty() {
+            conflicts.entry((network.vni, network.name(), protocol, user)).or_default().push(number);
+        }
     }
-    (ports, problems)
-}
 
-/// The containers of this host that have published a port.
-fn holders(held: &[HeldPort], port: (Protocol, u16)) -> impl Iterator<Item = &HeldPort> {
-    held.iter().filter(move |holder| (holder.protocol, holder.port) == port)
+    let problems = conflicts.into_iter().map(|((vni, name, protocol, user), numbers)| {
+        let more = if numbers.len() > 1 { format!(", like {} more", numbers.len() - 1) } else { String::new() };
+        let what = format!("port {}/{protocol} of this host belongs to {user}{more}", numbers[0]);
+        let advice = "connections to this host do not reach the containers of the network; publish another port";
+        Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
+    });
+    (ports, problems.collect())
 }
 
 #[cfg(test)]
@@ -128,12 +225,12 @@ mod tests {
     use model::Mac;
 
     use super::*;
-    use crate::networks::{Definition, Endpoint, IngressPort, RemoteEndpoint};
+    use crate::networks::Definition;
 
     const HTTP: (Protocol, u16) = (Protocol::Tcp, 8080);
 
     fn port(target: &str) -> IngressPort {
-        IngressPort { protocol: 6, port: 8080, target: target.parse().unwrap() }
+        IngressPort { protocol: 6, port: 8080, target: target.parse().unwrap(), closed: false }
     }
 
     fn local(name: &str, targets: &[&str]) -> LocalNetwork {
@@ -165,7 +262,14 @@ mod tests {
     }
 
     fn network<'a>(vni: Vni, local: &'a LocalNetwork, remote: &'a RemoteNetwork) -> IngressNetwork<'a> {
-        IngressNetwork { vni, device: format!("ov{vni}"), link: vni, local, remote }
+        IngressNetwork {
+            vni,
+            device: format!("ov{vni}"),
+            link: vni,
+            local,
+            remote,
+            unreachable: RemoteNetwork::default(),
+        }
     }
 
     fn held(device: &str, ingress: bool) -> HeldPort {
@@ -195,6 +299,39 @@ mod tests {
         let addresses: Vec<String> = hosts.iter().map(|host| host.addresses.to_string()).collect();
         assert_eq!(addresses, ["240.32.0.0/12", "fd4f:d378:53ed::f020:0/108"]);
         assert!(hosts.iter().all(|host| host.mac == Mac([2, 0, 0, 0, 2, 2])));
+    }
+
+    #[test]
+    fn new_connections_go_to_the_most_ready_containers_of_each_family() {
+        use Readiness::{Closed, Drained, Listening, Unreachable};
+        // The containers, then how many are targets, standby and unreachable, and whether refusals are retried.
+        for (v4, v6, expected) in [
+            (&[Listening][..], &[Listening][..], (2, 0, 0, false)),
+            (&[Listening, Listening, Drained, Closed, Unreachable], &[], (2, 2, 1, true)),
+            (&[Drained, Closed], &[], (1, 1, 0, true)),
+            (&[Closed, Closed], &[], (2, 0, 0, false)),
+            (&[Listening, Unreachable], &[], (1, 0, 1, false)),
+            (&[Unreachable], &[], (0, 0, 1, false)),
+            (&[Listening, Closed], &[Closed, Closed], (3, 1, 0, true)),
+        ] {
+            let v4 = v4.iter().zip(1..).map(|(readiness, number)| (([10, 1, 0, number], 80).into(), *readiness));
+            let v6 = v6.iter().zip(1..).map(|(readiness, number)| (([number; 16], 80).into(), *readiness));
+            let containers: BTreeMap<SocketAddr, Readiness> = v4.chain(v6).collect();
+            let port = select_targets("ov7", &containers);
+            let counts = (port.targets.len(), port.standby.len(), port.unreachable.len(), port.retries);
+            assert_eq!(counts, expected, "{containers:?}");
+        }
+    }
+
+    #[test]
+    fn only_ports_with_several_containers_are_probed() {
+        let local = local("web", &["10.1.0.2:80"]);
+        assert_eq!(network(7, &local, &remote(&[])).shared_ports(), BTreeSet::new());
+        assert_eq!(network(7, &local, &remote(&["[fd00::2]:80"])).shared_ports(), BTreeSet::new());
+        assert_eq!(
+            network(7, &local, &remote(&["10.1.2.2:81"])).shared_ports(),
+            ["10.1.0.2:80".parse().unwrap()].into()
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Creates an overlay in a network namespace with `ip` and `bridge`, like that of the plugin `vxlan-overlay`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::time::{Duration, Instant};
@@ -191,7 +191,7 @@ pub(crate) fn exchange(hosts: &mut [Overlay<'_>]) {
                     *mac,
                     RemoteEndpoint {
                         vtep: network.vtep,
-                        endpoint: Endpoint { addresses, names, ports: BTreeSet::new() },
+                        endpoint: Endpoint { addresses, names, ..Endpoint::default() },
                     },
                 )
             }));

@@ -7,6 +7,8 @@ use model::is_domain_name;
 
 /// The length of the short container ids that podman and Docker print.
 const SHORT_ID: usize = 12;
+/// The most aliases of a container. In an overlay, all hosts receive them.
+const MAX_ALIASES: usize = 5_000;
 /// Why a name is left out.
 const VALID_NAMES: &str =
     "a DNS name has 1 to 63 letters, digits, - and _ between its dots, and at most 253 characters";
@@ -36,7 +38,12 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     }
     // A container with a name that DNS cannot have is found by its other names.
     let mut given: Vec<String> = container_name(request)?.into_iter().collect();
-    for alias in aliases(request)? {
+    let aliases = aliases(request)?;
+    if aliases.len() > MAX_ALIASES && request.command == Command::Add {
+        let what = format!("{} aliases, but a container can have at most {MAX_ALIASES} in a network", aliases.len());
+        return Err(Error::config(format!("runtimeConfig.aliases: {what}")));
+    }
+    for alias in aliases {
         given.push(alias.as_str()?.to_owned());
     }
     let mut names = Vec::new();

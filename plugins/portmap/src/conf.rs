@@ -10,6 +10,9 @@ use crate::mappings::{self, Mapping};
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
 const MARK_BIT: u8 = 13;
 
+/// The most ports of a container with `ingress`. Each host of the overlay has firewall elements for each of them.
+const MAX_INGRESS_PORTS: usize = 20_000;
+
 /// The driver of the plugin `portmap`: a valid configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Portmap {
@@ -48,6 +51,7 @@ impl Portmap {
         };
         if parsed.ingress {
             check_ingress(&conf)?;
+            check_ingress_limit(request, &parsed.mappings)?;
         }
         let requested = parsed.requested_backend(&conf)?.or_else(|| parsed.ingress.then_some(Backend::Nftables));
         if !parsed.mappings.is_empty() || request.command == Command::Status {
@@ -78,6 +82,17 @@ impl Portmap {
         }
         Ok(requested)
     }
+}
+
+/// Checks that a container does not have more ingress ports than all hosts should carry.
+fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Error> {
+    let count = mappings.iter().filter(|mapping| mapping.port.address().is_none()).count();
+    if count <= MAX_INGRESS_PORTS || request.command == Command::Check {
+        return Ok(());
+    }
+    let what = format!("{count} ports, but a container can publish at most {MAX_INGRESS_PORTS} on all hosts");
+    Err(Error::config(format!("runtimeConfig.portMappings: {what}"))
+        .with_details("publish fewer, or publish them with hostIP, on the container's own host only"))
 }
 
 /// Checks that no key contradicts `ingress`.

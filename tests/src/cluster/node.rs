@@ -161,8 +161,15 @@ impl Node {
     /// If it fails.
     #[track_caller]
     pub fn cnm(&self, line: &str) -> String {
+        self.try_cnm(line).expect_success()
+    }
+
+    /// Runs `cnm` on the host, which may fail.
+    #[must_use]
+    #[track_caller]
+    pub fn try_cnm(&self, line: &str) -> crate::Finished {
         let plugins = self.plugins();
-        self.run(&format!("env CNI_PATH={} {} {line}", plugins.folder(), plugins.program("cnm").display()))
+        self.try_run(&format!("env CNI_PATH={} {} {line}", plugins.folder(), plugins.program("cnm").display()))
     }
 
     /// The router's interface at the other end of a cable (from 0).

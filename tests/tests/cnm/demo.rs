@@ -66,7 +66,7 @@ fn demo_bridge() {
 #[test]
 fn demo_overlay() {
     let text = run_demo("overlay");
-    for wanted in ["│ carol     10.94.7.2  │", "alice on host1 to bob on host2: 3 of 3 answered"] {
+    for wanted in ["│ carol     10.94.7.2  │", "alice on host1 to bob on host2: 3 of 3 answered", ": 0 refused"] {
         assert!(text.contains(wanted), "{text}");
     }
 }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::conntrack::socket::{Conntrack, Flow};
-use crate::nftables::ingress::ports::IngressPorts;
+use crate::nftables::ingress::targets::{IngressPorts, PortTargets};
 use crate::redirection::{HostPort, Redirection};
 
 /// Returns whether an address belongs to the host. Broadcast and multicast addresses do not.
@@ -51,22 +51,26 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
 
 /// Deletes connections to `changed` ports of all hosts that do not lead to a container of the port.
 ///
-/// Those to containers that only `earlier` has are deleted with TCP, too: the containers may be on hosts that are down.
-/// The client's next packet goes to another container, which refuses it, so that the client connects again.
+/// Those to containers that only `earlier` has are deleted with TCP, too. The client's next packet goes to another
+/// container, which refuses it, so that the client connects again. An unreachable container keeps its established
+/// connections; the others work with any container.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,
     wanted: &IngressPorts,
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
-    let none = BTreeSet::new();
-    let targets = |port| [earlier, wanted].map(|ports| ports.get(&port).map_or(&none, |port| &port.targets));
+    let none = PortTargets::default();
+    let targets = |port| [earlier, wanted].map(|ports| ports.get(&port).unwrap_or(&none));
     // The kernel looks through its whole table for each request, so all ports of a family and a protocol are one.
     let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
     for &(protocol, port) in changed {
         let [earlier, wanted] = targets((protocol, port));
-        let has_ended = |family| earlier.difference(wanted).any(|target| Family::of(target.ip()) == family);
-        for family in Family::BOTH.into_iter().filter(|family| PROTOCOLS.contains(&protocol) || has_ended(*family)) {
+        let lost = earlier.reachable().filter(|target| !wanted.is_reachable(target));
+        let ended = lost.chain(earlier.unreachable.iter().filter(|target| !wanted.contains(target)));
+        let ended: Vec<Family> = ended.map(|target| Family::of(target.ip())).collect();
+        for family in Family::BOTH.into_iter().filter(|family| PROTOCOLS.contains(&protocol) || ended.contains(family))
+        {
             requests.entry((family, protocol)).or_default().insert(port);
         }
     }
@@ -78,7 +82,8 @@ pub(crate) fn delete_without_target(
         for flow in conntrack.flows(family, protocol, &ports)? {
             let ([earlier, wanted], target) = (targets((protocol, flow.port)), SocketAddr::from(flow.answers_from));
             let is_wrong = match target.ip() {
-                _ if wanted.contains(&target) => false,
+                _ if wanted.is_reachable(&target) => false,
+                _ if wanted.unreachable.contains(&target) => protocol == Protocol::Udp || !flow.has_reply,
                 _ if earlier.contains(&target) => flow.to != target.ip(),
                 _ if !PROTOCOLS.contains(&protocol) => false,
                 // It began while the port had no container.

@@ -11,6 +11,7 @@ use netlink::{self, Attributes, Batch, Message, Netlink, flags};
 use system::trace::Trace;
 
 use crate::errors::refused;
+use crate::wire::be32;
 
 /// `NFNL_SUBSYS_CTNETLINK`.
 const SUBSYSTEM: u16 = 1;
@@ -22,9 +23,12 @@ const HEADER: usize = 4;
 /// `CTA_*`.
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
+const STATUS: u16 = 3;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
+/// `IPS_SEEN_REPLY`.
+const SEEN_REPLY: u32 = 1 << 1;
 /// `NLA_F_NESTED`.
 const NESTED: u16 = 0x8000;
 /// `CTA_FILTER_F_CTA_PROTO_NUM` and `CTA_FILTER_F_CTA_PROTO_DST_PORT`: the parts of the original tuple that the kernel
@@ -42,6 +46,8 @@ pub(crate) struct Flow {
     pub(crate) to: IpAddr,
     /// The source of the answers: `to`, or the endpoint to which the packets are redirected.
     pub(crate) answers_from: (IpAddr, u16),
+    /// Whether a packet has come back.
+    pub(crate) has_reply: bool,
     protocol: u8,
     /// The port to which the first packet was sent.
     pub(crate) port: u16,
@@ -139,6 +145,7 @@ fn read(message: &Message<'_>) -> Option<Flow> {
     Some(Flow {
         to,
         answers_from: (from, answers.1),
+        has_reply: attributes.find(STATUS).map_or(0, be32) & SEEN_REPLY != 0,
         protocol: transport.0,
         port: transport.2,
         tuple: tuple.to_vec(),

@@ -2,14 +2,13 @@
 
 use std::collections::HashSet;
 
-use ipnet::IpNet;
 use model::{Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, LockMode, Owner, OwnerTag};
 use system::lock::lock_host;
 
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::firewall::zones;
-use crate::firewalld;
+use crate::firewalld::{self, Member};
 use crate::forward_accept::ForwardAccept;
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::iptables::{accept, cni_forward as iptables};
@@ -29,8 +28,8 @@ fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwardi
 }
 
 /// The addresses that the reference plugin adds to a zone of firewalld.
-fn single_addresses(known: &[&Forwarding]) -> Vec<IpNet> {
-    known.iter().flat_map(|known| &known.addresses).map(|address| address.addr().into()).collect()
+fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
+    known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
 }
 
 impl HostFirewall {

@@ -7,7 +7,8 @@ use crate::firewall::host::HostFirewall;
 use crate::nftables::definition::INET;
 use crate::nftables::ingress::addresses_chain;
 use crate::nftables::ingress::hosts::{self, IngressHost};
-use crate::nftables::ingress::ports::{self, IngressPorts};
+use crate::nftables::ingress::ports;
+use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ports::{HeldPort, list};
 use crate::wire::{Nft, Question};
 
@@ -28,7 +29,7 @@ impl HostFirewall {
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
-        changed.extend(earlier.keys().filter(|port| !wanted.contains_key(port)));
+        changed.extend(earlier.keys().chain(wanted.keys()).filter(|port| earlier.get(port) != wanted.get(port)));
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 

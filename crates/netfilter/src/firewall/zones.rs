@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use ipnet::IpNet;
-use model::{ForwardingBackend, Intent, KernelError};
+use model::{ForwardingBackend, Intent, KernelError, ingress_addresses};
 
 use crate::firewall::host::HostFirewall;
-use crate::firewalld;
+use crate::firewalld::{self, Member};
 use crate::forward_accept::ForwardAccept;
 use crate::nftables::forwarding::{ZONED, existing_accepts, zoned_element};
 use crate::nftables::other_tables::ASK_FIREWALLD;
@@ -22,7 +21,7 @@ const ZONE: &str = "trusted";
 const ZONE_COMMENT: &str = "zone ";
 
 /// What firewalld has said about subnets. Each change of its zones is a change of its table.
-static DIFFERENCES: Cache<(String, Vec<IpNet>), String> = Cache::new();
+static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
 
 /// The zone for the subnets in some intents, and whether the configuration demands firewalld.
 fn zone(intents: &[Intent]) -> (&str, bool) {
@@ -35,8 +34,23 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
     zones.next_back().unwrap_or((ZONE, false))
 }
 
-fn subnets(accepts: &[ForwardAccept]) -> Vec<IpNet> {
-    accepts.iter().map(|accept| accept.subnet).collect()
+/// The subnets of some accept rules, and the bridges of overlays with `ingress`.
+///
+/// Packets through another host have the client's address. With `bridge-nf-call-iptables`, firewalld sees them on
+/// their way through the bridge, and finds their zone only by the interface.
+fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
+    let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
+    let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
+    let subnets = accepts.iter().map(|accept| Member::Source(accept.subnet));
+    subnets.chain(bridges.into_iter().map(Member::Interface)).collect()
+}
+
+/// Whether the packets that a bridge forwards pass the chains for routed packets.
+fn filters_bridged_packets() -> bool {
+    ["iptables", "ip6tables"].iter().any(|name| {
+        let value = std::fs::read(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"));
+        value.is_ok_and(|value| value.starts_with(b"1"))
+    })
 }
 
 impl HostFirewall {
@@ -56,16 +70,16 @@ impl HostFirewall {
         };
         let has_left_zone = self.has_left_zone;
         let nft = self.required_nft()?;
-        let element = |subnet| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, subnet) };
-        let elements: Vec<Element> = subnets(accepts).into_iter().map(element).collect();
+        let members = members(accepts);
+        let element = |member| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, member) };
+        let elements: Vec<Element> = members.iter().map(element).collect();
         let known = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
-        let new = accepts.iter().zip(elements).zip(known).filter(|(_, known)| has_left_zone || !known.exists());
-        let (new, elements): (Vec<IpNet>, Vec<Element>) =
-            new.map(|((accept, element), _)| (accept.subnet, element)).unzip();
+        let new = members.into_iter().zip(elements).zip(known).filter(|(_, known)| has_left_zone || !known.exists());
+        let (new, elements): (Vec<Member>, Vec<Element>) = new.map(|(new, _)| new).unzip();
         if new.is_empty() {
             return Ok(());
         }
-        firewalld::add_sources(zone, &new)?;
+        firewalld::add(zone, &new)?;
         nft.transact(|nft| {
             let known = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
             let new = elements.iter().zip(known).filter(|(_, known)| !known.exists());
@@ -87,9 +101,13 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
 
-        let compare = || firewalld::compare(zone, &subnets(accepts));
+        // 22bfaad does not add the bridge, and its containers work as long as that is not needed.
+        let mut members = members(accepts);
+        members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
+
+        let compare = || firewalld::compare(zone, &members);
         let differences = if has_table && nft.has_cache {
-            DIFFERENCES.get((zone.to_owned(), subnets(accepts)), view.generation, compare)?.to_vec()
+            DIFFERENCES.get((zone.to_owned(), members.clone()), view.generation, compare)?.to_vec()
         } else {
             compare()?
         };
@@ -100,33 +118,35 @@ impl HostFirewall {
 
 /// Removes addresses from a zone of firewalld that the reference plugin may have added, but not those that another
 /// attachment has.
-pub(super) fn remove_single(nft: Option<&mut Nft>, zone: &str, mut addresses: Vec<IpNet>) -> Result<(), KernelError> {
+pub(super) fn remove_single(nft: Option<&mut Nft>, zone: &str, mut addresses: Vec<Member>) -> Result<(), KernelError> {
     let known = nft.map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
-    addresses.retain(|address| !known.iter().any(|element| is_of(element, *address)));
-    firewalld::remove_sources(zone, &addresses)
+    addresses.retain(|address| !known.iter().any(|element| is_of(element, address)));
+    firewalld::remove(zone, &addresses)
 }
 
-/// Whether an element of [`ZONED`] is for the subnet.
-fn is_of(element: &Element, subnet: IpNet) -> bool {
-    element.key[4..] == zoned_element(0, subnet).key[4..]
+/// Whether an element of [`ZONED`] is for the member.
+fn is_of(element: &Element, member: &Member) -> bool {
+    element.key[4..] == zoned_element(0, member).key[4..]
 }
 
-/// Removes the subnets of deleted accept rules from their zones. Returns the steps that delete what we know of them.
+/// Removes the members of deleted accept rules from their zones. Returns the steps that delete what we know of them.
 pub(super) fn remove(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let mut known = nft.elements(&[&ZONED])?;
-    known.retain(|element| accepts.iter().any(|accept| is_of(element, accept.subnet)));
+    let (mut known, leaving) = (nft.elements(&[&ZONED])?, members(accepts));
+    known.retain(|element| leaving.iter().any(|member| is_of(element, member)));
     if !known.is_empty() {
         // Another network may have the same subnet, on another bridge or by another backend.
         let mut others = existing_accepts(nft)?;
         others.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
-        known.retain(|element| !others.iter().any(|other| is_of(element, other.subnet)));
+        let staying = members(&others);
+        known.retain(|element| !staying.iter().any(|member| is_of(element, member)));
     }
+
     if !known.is_empty() && firewalld::is_running() {
-        for subnet in subnets(accepts) {
-            let elements = known.iter().filter(|element| is_of(element, subnet));
+        for member in &leaving {
+            let elements = known.iter().filter(|element| is_of(element, member));
             let zones: BTreeSet<&str> =
                 elements.map(|element| element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()).collect();
-            zones.into_iter().try_for_each(|zone| firewalld::remove_sources(zone, &[subnet]))?;
+            zones.into_iter().try_for_each(|zone| firewalld::remove(zone, std::slice::from_ref(member)))?;
         }
     }
     Ok(known.into_iter().map(Step::DeleteElement).collect())

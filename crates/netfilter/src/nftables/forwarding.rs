@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
+use crate::firewalld::Member;
 use crate::forward_accept::ForwardAccept;
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, marks, set};
 use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Verdict};
@@ -122,8 +123,8 @@ pub(crate) fn owner_element(owner: &Owner) -> Element {
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
 }
 
-/// The element of [`ZONED`] for a subnet and the table of firewalld with this handle.
-pub(crate) fn zoned_element(handle: u64, subnet: IpNet) -> Element {
+/// The element of [`ZONED`] for a member of a zone and the table of firewalld with this handle.
+pub(crate) fn zoned_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
-    Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&subnet.to_string())).done()))
+    Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&member.name())).done()))
 }

@@ -23,6 +23,8 @@ pub(crate) enum Selector {
     Meta(u32),
     /// `NFT_CT_*`.
     Ct(u32),
+    /// `NFT_CT_*` of the connection's first packet: `ct original`.
+    CtOriginal(u32),
     /// Bytes of a header.
     Payload {
         /// `NFT_PAYLOAD_*_HEADER`: 0 link, 1 network, 2 transport.
@@ -43,8 +45,11 @@ impl Selector {
     pub(crate) const L4PROTO: Self = Self::Meta(16);
     pub(crate) const IIFGROUP: Self = Self::Meta(21);
     pub(crate) const CT_STATE: Self = Self::Ct(0);
+    pub(crate) const CT_DIRECTION: Self = Self::Ct(1);
     pub(crate) const CT_STATUS: Self = Self::Ct(2);
     pub(crate) const CT_LABEL: Self = Self::Ct(13);
+    /// `ct original proto-dst`: the destination port before NAT.
+    pub(crate) const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);
     pub(crate) const ETHER_SADDR: Self = Self::Payload { base: 0, offset: 6, length: 6 };
     pub(crate) const ETHER_TYPE: Self = Self::Payload { base: 0, offset: 12, length: 2 };
     pub(crate) const ICMP_TYPE: Self = Self::Payload { base: 2, offset: 0, length: 1 };
@@ -52,6 +57,7 @@ impl Selector {
     pub(crate) const SPORT: Self = Self::Payload { base: 2, offset: 0, length: 2 };
     /// The destination port of TCP, UDP and SCTP.
     pub(crate) const DPORT: Self = Self::Payload { base: 2, offset: 2, length: 2 };
+    pub(crate) const TCP_FLAGS: Self = Self::Payload { base: 2, offset: 13, length: 1 };
     /// The VNI of a VXLAN packet and the reserved byte after it, `@th,96,32`: behind the 8 bytes of the UDP header and
     /// 4 of the VXLAN header.
     pub(crate) const VNI: Self = Self::Payload { base: 2, offset: 12, length: 4 };
@@ -98,6 +104,12 @@ pub(crate) enum Expression {
     },
     /// Looks the first register up in a set. In a map it takes the verdict, or loads the data into the first register.
     Lookup(&'static Set),
+    /// Replaces the key that begins in a register by its data in a map.
+    Map(&'static Set, u32),
+    /// Ends the rule if a set has the key in the first register: `!= @<set>`.
+    NotIn(&'static Set),
+    /// Adds the key in the first register to a set. Ends the rule if the set is full.
+    Add(&'static Set),
     /// Loads bytes into the first register.
     Immediate(Vec<u8>),
     /// Adds the labels in the first register to the connection.
@@ -133,13 +145,14 @@ impl Expression {
         match self {
             Self::Load(Selector::Meta(_), _) => "meta",
             Self::Load(Selector::Payload { .. }, _) | Self::SetEtherDaddr => "payload",
-            Self::Load(Selector::Ct(_), _) | Self::SetLabels => "ct",
+            Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
             Self::Fib { .. } => "fib",
             Self::ToNetworkOrder => "byteorder",
             Self::Hash { .. } => "hash",
             Self::Mask(_) => "bitwise",
             Self::Compare { .. } => "cmp",
-            Self::Lookup(_) => "lookup",
+            Self::Lookup(_) | Self::Map(..) | Self::NotIn(_) => "lookup",
+            Self::Add(_) => "dynset",
             Self::Immediate(_) | Self::Verdict(_) => "immediate",
             Self::Masquerade => "masq",
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
@@ -154,6 +167,10 @@ impl Expression {
         match self {
             Self::Load(Selector::Meta(key), register) => numbers(&[(NFTA_META_KEY, *key), (NFTA_META_DREG, *register)]),
             Self::Load(Selector::Ct(key), register) => numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]),
+            Self::Load(Selector::CtOriginal(key), register) => {
+                numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
+                data.u8(NFTA_CT_DIRECTION, 0);
+            }
             Self::Load(Selector::Payload { base, offset, length }, register) => {
                 numbers(&[
                     (NFTA_PAYLOAD_DREG, *register),
@@ -216,11 +233,25 @@ impl Expression {
                     data.be32(NFTA_LOOKUP_SET_ID, set.anonymous);
                 }
                 match set.value {
-                    Value::None => {}
+                    Value::None | Value::Timeout(_) => {}
                     // The register of the verdict.
                     Value::Verdict => data.be32(NFTA_LOOKUP_DREG, 0),
                     Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST),
                 }
+            }
+            Self::Map(set, register) => {
+                numbers(&[(NFTA_LOOKUP_SREG, *register), (NFTA_LOOKUP_DREG, *register)]);
+                data.text(NFTA_LOOKUP_SET, set.name);
+            }
+            Self::NotIn(set) => {
+                const INVERTED: u32 = 1;
+                numbers(&[(NFTA_LOOKUP_SREG, FIRST), (NFTA_LOOKUP_FLAGS, INVERTED)]);
+                data.text(NFTA_LOOKUP_SET, set.name);
+            }
+            Self::Add(set) => {
+                const ADD: u32 = 0;
+                numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST), (NFTA_DYNSET_OP, ADD)]);
+                data.text(NFTA_DYNSET_SET_NAME, set.name);
             }
             Self::Immediate(bytes) => {
                 numbers(&[(NFTA_IMMEDIATE_DREG, FIRST)]);

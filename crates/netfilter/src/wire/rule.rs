@@ -2,7 +2,7 @@
 //! text, so it lists our rules as a person would write them.
 
 use ipnet::IpNet;
-use model::Family;
+use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
@@ -106,6 +106,17 @@ impl Rule {
 
     /// `<selector> . <selector> @<set>`, or `vmap @<map>`.
     pub(crate) fn lookup(self, selectors: &[Selector], set: &'static Set) -> Self {
+        self.load_key(selectors, set).then([Expression::Lookup(set)])
+    }
+
+    /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a key, until its element expires.
+    pub(crate) fn once(self, selectors: &[Selector], set: &'static Set) -> Self {
+        let unknown = self.load_key(selectors, set).then([Expression::NotIn(set)]);
+        unknown.load_key(selectors, set).then([Expression::Add(set)])
+    }
+
+    /// Loads a key of a set into the first registers.
+    fn load_key(self, selectors: &[Selector], set: &Set) -> Self {
         let mut offset = 0;
         let load = selectors.iter().zip(set.key).map(|(selector, part)| {
             let load = Expression::Load(*selector, register(offset));
@@ -113,7 +124,7 @@ impl Rule {
             load
         });
         let load: Vec<Expression> = load.collect();
-        self.then(load).then([Expression::Lookup(set)])
+        self.then(load)
     }
 
     /// `ct state established,related`.
@@ -126,6 +137,17 @@ impl Rule {
     pub(crate) fn redirected(self) -> Self {
         const IPS_DST_NAT: u32 = 1 << 5;
         self.has(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec())
+    }
+
+    /// `tcp flags & rst == rst ct direction reply ct status dying`: a server refuses a connection. The kernel deletes a
+    /// connection whose first reply is a reset.
+    pub(crate) fn refusal(self) -> Self {
+        const RST: u8 = 4;
+        const REPLY: u8 = 1;
+        const IPS_DYING: u32 = 1 << 9;
+        let reset =
+            self.l4proto(Protocol::Tcp.number()).compare_masked(Selector::TCP_FLAGS, vec![RST], true, vec![RST]);
+        reset.is(Selector::CT_DIRECTION, [REPLY]).has(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 
     /// `ct label <bit>`.

@@ -81,7 +81,18 @@ pub(crate) enum Value {
     Verdict,
     /// Data of these types. Adding an element costs the same however many there are.
     Data(&'static [DataType]),
+    /// A timeout in seconds: rules add the elements, at most [`MAX_DYNAMIC_ELEMENTS`].
+    Timeout(u64),
 }
+
+impl Value {
+    const fn is_of_map(self) -> bool {
+        matches!(self, Self::Verdict | Self::Data(_))
+    }
+}
+
+/// The size of a set to which rules add elements.
+const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 
 /// What the kernel stores of the definition of a set. Two sets with the same type can have the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,8 +128,9 @@ fn type_of(parts: &[DataType]) -> u32 {
     parts.iter().fold(0, |all, part| all << 6 | part.number())
 }
 
+/// The length of a key. A single port is not padded.
 fn length_of(parts: &[DataType]) -> u32 {
-    parts.iter().map(|part| part.length() as u32).sum()
+    if parts == [DataType::Port] { 2 } else { parts.iter().map(|part| part.length() as u32).sum() }
 }
 
 /// The length of the values of a map. A single MAC address is not padded.
@@ -151,17 +163,22 @@ impl Set {
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;
         const MAP: u32 = 8;
+        const TIMEOUT_DYNAMIC: u32 = 0x10 | 0x20;
         const CONCATENATION: u32 = 0x80;
         const VERDICT: u32 = 0xffff_ff00;
-        let map = if self.value == Value::None { 0 } else { MAP };
+        let kind = match self.value {
+            Value::None => 0,
+            Value::Verdict | Value::Data(_) => MAP,
+            Value::Timeout(_) => TIMEOUT_DYNAMIC,
+        };
         let anonymous = if self.anonymous == 0 { 0 } else { ANONYMOUS_CONSTANT };
         // The byte order of the key, 1 for the host's. Without it nft(8) shows interface names and numbers reversed.
         let order = u32::from([DataType::Ifname, DataType::Integer].iter().any(|one| self.key == [*one]));
         SetType {
-            flags: anonymous | map | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
+            flags: anonymous | kind | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
             key: type_of(self.key),
             value: match self.value {
-                Value::None => 0,
+                Value::None | Value::Timeout(_) => 0,
                 Value::Verdict => VERDICT,
                 Value::Data(parts) => type_of(parts),
             },
@@ -176,9 +193,13 @@ impl Set {
         batch.be32(NFTA_SET_FLAGS, flags);
         batch.be32(NFTA_SET_KEY_TYPE, key);
         batch.be32(NFTA_SET_KEY_LEN, length_of(self.key));
-        if self.value != Value::None {
+        if self.value.is_of_map() {
             batch.be32(NFTA_SET_DATA_TYPE, value);
             batch.be32(NFTA_SET_DATA_LEN, if let Value::Data(parts) = self.value { value_length(parts) } else { 0 });
+        }
+        if let Value::Timeout(seconds) = self.value {
+            batch.attribute(NFTA_SET_TIMEOUT, &(seconds * 1000).to_be_bytes());
+            batch.nest(NFTA_SET_DESC, |description| description.be32(NFTA_SET_DESC_SIZE, MAX_DYNAMIC_ELEMENTS));
         }
         if self.intervals {
             // Each part of the key is matched as a range of its own, so the kernel needs the lengths.
@@ -199,7 +220,7 @@ impl Set {
 
 impl fmt::Display for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} of {}", if self.value == Value::None { "set" } else { "map" }, self.name, self.table)
+        write!(f, "{} {} of {}", if self.value.is_of_map() { "map" } else { "set" }, self.name, self.table)
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn overlay(device: &str) -> [Intent; 2] {
 /// A port with these containers.
 fn ports(port: u16, targets: &[&str]) -> IngressPorts {
     let targets = targets.iter().map(|target| target.parse().unwrap()).collect();
-    BTreeMap::from([((Protocol::Tcp, port), PortTargets { device: "ov94".into(), targets })])
+    BTreeMap::from([((Protocol::Tcp, port), PortTargets { device: "ov94".into(), targets, ..Default::default() })])
 }
 
 /// What `overlay-agent` writes for a port with containers on two hosts.
@@ -27,7 +27,9 @@ pub(crate) fn write_as_agent(firewall: &mut HostFirewall) {
         mac: "02:76:c0:00:02:02".parse().unwrap(),
     };
     firewall.set_ingress_hosts(&[host]).unwrap();
-    let ports = ports(8080, &["10.94.1.2:80", "240.16.0.1:80", "[fd4f:d378:53ed::f010:1]:80"]);
+    let targets = ["10.94.1.2:80", "240.16.0.1:80", "[fd4f:d378:53ed::f010:1]:80"];
+    let mut ports: IngressPorts = [8080, 9000, 9001].into_iter().flat_map(|port| ports(port, &targets)).collect();
+    ports.values_mut().for_each(|port| port.retries = true);
     firewall.set_ingress_ports(&IngressPorts::new(), &ports).unwrap();
 }
 
@@ -83,11 +85,40 @@ fn many_ports_with_many_containers_are_written() {
             (0..800).map(|number| format!("240.16.{}.{}:80", number / 250, number % 250)).collect();
         let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
         let mut all = ports(1, &targets);
-        (2..200).for_each(|port| all.extend(ports(port, &targets[..3])));
+        (2..200).for_each(|port| all.extend(ports(port * 2, &targets[..3])));
         firewall.set_ingress_ports(&IngressPorts::new(), &all).unwrap();
         let listed = ruleset();
         assert_eq!(listed.matches("dnat ip to jhash").count(), 199);
         assert!(listed.contains("mod 800") && listed.contains("799 : 240.16.3.49 . 80"));
+    });
+}
+
+#[test]
+fn a_range_of_ports_has_one_chain_and_is_split_when_its_containers_differ() {
+    in_namespace(|| {
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        let range = |numbers: std::ops::Range<u16>| -> IngressPorts {
+            let targets = |port| [format!("240.16.0.1:{}", port - 9000), format!("[fd00::2]:{}", port - 9000)];
+            numbers.flat_map(|port| ports(port, &targets(port).each_ref().map(String::as_str))).collect()
+        };
+        let chains = || run("nft list chains inet | grep -o 'ingress-tcp-[0-9-]*' | sort | xargs");
+
+        let mut whole = range(10_000..10_500);
+        whole.values_mut().for_each(|port| port.retries = true);
+        firewall.set_ingress_ports(&IngressPorts::new(), &whole).unwrap();
+        assert_eq!(chains(), "ingress-tcp-10000-10499\n");
+        assert!(ruleset().contains("tcp . 10499 : 1499"), "{}", ruleset());
+        // Administrators save the rules as text, and load them again.
+        run("nft list ruleset >/run/saved && nft flush ruleset && nft -f /run/saved");
+
+        let mut split = range(10_000..10_400);
+        split.extend(ports(10_200, &["10.94.1.2:80"]));
+        firewall.set_ingress_ports(&whole, &split).unwrap();
+        assert_eq!(chains(), "ingress-tcp-10000-10199 ingress-tcp-10200 ingress-tcp-10201-10399\n");
+
+        firewall.set_ingress_ports(&split, &IngressPorts::new()).unwrap();
+        let left = ruleset();
+        assert!(!left.contains("ingress-tcp") && !left.contains("10399") && !left.contains("240.16.0.1"), "{left}");
     });
 }
 

@@ -12,10 +12,14 @@ use super::Agent;
 use crate::cluster::Admission;
 use crate::problem::local_problem;
 use crate::socket::PendingRequest;
-use crate::{examine, status};
+use crate::{examine, ping, status};
 
 /// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
+/// How long near hosts need to take out a drained container, and to finish the handshakes that have begun.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// The longest wait for that. `cnm drain` gives up after five seconds.
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(4);
 
 impl Agent<'_> {
     /// Tries again to answer the requests that wait for other hosts.
@@ -50,6 +54,14 @@ impl Agent<'_> {
                 }
                 Err(error) => Response::Refused { error },
             },
+            Request::Drain { links } => match self.dataplane.drain(links) {
+                Ok(drained) if drained.is_empty() => Response::Drained { drained },
+                Ok(drained) => {
+                    let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip(None));
+                    return pending.respond_after(time.min(MAX_DRAIN_TIME), Response::Drained { drained });
+                }
+                Err(error) => Response::Refused { error: local_problem(error.to_string(), "try it again") },
+            },
             Request::Leave {} => return self.leave(pending),
             Request::Status {} | Request::Examine {} => return self.report(pending),
         };
@@ -60,6 +72,7 @@ impl Agent<'_> {
     fn report(&self, pending: PendingRequest) {
         let (members, local) = (self.cluster.members(), &self.dataplane.local);
         let mut status: Status = status::collect(members, &self.process.config.name, local, self.problems());
+        status::add_round_trips(&mut status.hosts, &self.paths.round_trips());
         let plan = (pending.request == Request::Examine {}).then(|| examine::Plan::new(members, local));
 
         tokio::spawn(async move {
@@ -84,10 +97,7 @@ impl Agent<'_> {
 
         let (host, subnets) = (self.process.config.name.clone(), self.cluster.leave());
         self.state.save_claims(&self.cluster);
-        tokio::spawn(async move {
-            tokio::time::sleep(LEAVE_TIME).await;
-            pending.respond(Response::Removed { host, subnets });
-        });
+        pending.respond_after(LEAVE_TIME, Response::Removed { host, subnets });
     }
 
     /// Decides whether a container may be connected, and prepares this host for it.

@@ -3,16 +3,19 @@
 //! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)).
 //!   ADD creates it.
 //! - `hosts`: to which host the answers of containers go. ADD creates the rules, and `overlay-agent` writes the hosts.
-//! - `ports`: which containers have a port. `overlay-agent` creates these rules, and [`LOCAL_PORTS_BASE`].
+//! - `targets`, `chains`, `ports`: which containers have a port, their rules, and how these are written.
+//!   `overlay-agent` creates them, [`LOCAL_PORTS_BASE`] and [`RETRY_BASE`].
 
+mod chains;
 pub(crate) mod hosts;
 pub(crate) mod ports;
+pub(crate) mod targets;
 
 use model::{Family, ingress_addresses};
 
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, look_up_output, map, set};
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
-use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Value, Verdict};
 
 /// Bridge -> its chain for packets to IPv4 ingress addresses.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
@@ -45,6 +48,37 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
             Chain::with_hook(name, Hook { kind: "nat", number, priority: -101 }, vec![rule])
         };
         [("ingress-ports-prerouting", 0), ("ingress-ports-output", 3)].map(chain).into()
+    },
+};
+
+/// The TCP ports whose refused connections are tried again.
+static RETRY_PORTS: Set = set("ingress_retry_ports", &[DataType::Port]);
+/// Address and port of the clients whose connection is being tried again.
+static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::Port]);
+static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
+
+const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
+    Set { value: Value::Timeout(10), ..set(name, key) }
+}
+
+/// Drops the reset by which a container refuses a connection to one of the [`RETRY_PORTS`]. The client repeats its SYN
+/// after a second, when the container is known to be closed.
+///
+/// Only the first reset is dropped: while the agent is stopped, clients would hang otherwise. The rule is behind
+/// connection tracking, which forgets the connection, so the next SYN selects a container again.
+static RETRY_BASE: Base = Base {
+    table: INET,
+    sets: &[&RETRY_PORTS, &RETRIED4, &RETRIED6],
+    open_chains: &[],
+    chains: || {
+        let rule = |(family, retried)| {
+            // Any redirection counts: Docker's own rule has a new container's port before the agent knows it.
+            let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
+            let first = refused.family(family).once(&[Selector::daddr(family), Selector::DPORT], retried);
+            first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
+        };
+        let rules = [(Family::V4, &RETRIED4), (Family::V6, &RETRIED6)].map(rule).into();
+        vec![Chain::with_hook("ingress-retry-prerouting", Hook { kind: "filter", number: 0, priority: -150 }, rules)]
     },
 };
 

@@ -1,138 +1,31 @@
-//! The ports that this host publishes for the containers of all hosts.
-//!
-//! Each port has a chain with one rule for each family. It lists the containers, and a hash of the client's address and
-//! port selects one. That is the same for all packets of a connection, so they reach the same container even if
-//! `conntrack --flush` has deleted the kernel's list of connections.
+//! Writes the ports that this host publishes for the containers of all hosts.
 //!
 //! `overlay-agent` writes these rules, and an upgrade of the tables leaves them alone: they follow from what the agent
-//! knows.
+//! knows. Thousands of ports need many transactions. Each leaves rules that work, also if the agent is killed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 
+use model::errno::{EBUSY, EEXIST, ENOENT};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::nftables::definition::{INET, map};
-use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE};
-use crate::nftables::port_maps::{self, CONDITIONAL, keep_loopback, maps};
+use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, port_chains, port_key};
+use crate::nftables::ingress::targets::IngressPorts;
+use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_PORTS};
+use crate::nftables::port_maps::{self, CONDITIONAL, maps};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::look_up;
-use crate::wire::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Value,
-    Verdict, register,
-};
+use crate::wire::{DataType, Element, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Verdict};
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
-/// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
-const TARGETS: usize = 800;
+/// How often the changes are planned again, because another program has changed the same objects.
+const RACES: usize = 3;
 
-/// The containers of an overlay that have a port of all its hosts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PortTargets {
-    /// Name of the overlay's bridge.
-    pub device: String,
-    /// The addresses of the containers, with the ports there. Those of containers on other hosts are ingress addresses.
-    pub targets: BTreeSet<SocketAddr>,
-}
-
-/// The ports by protocol and number.
-pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
-
-fn chain_name((protocol, port): (Protocol, u16)) -> String {
-    format!("ingress-{protocol}-{port}")
-}
-
-fn port_key((protocol, port): (Protocol, u16)) -> Key {
-    Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
-}
-
-/// The port of an element of [`PORTS`].
-fn port_of(element: &Element) -> Option<(Protocol, u16)> {
-    let [protocol, _, _, _, high, low, ..] = element.key[..] else { return None };
-    Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
-}
-
-/// The element by which packets to a port find its chain.
-fn element(port: (Protocol, u16)) -> Element {
-    Element { verdict: Some(Verdict::Jump(chain_name(port))), ..Element::new(&PORTS, port_key(port)) }
-}
-
-/// The list of containers in a rule: anonymous set number `number` of the transaction.
-fn targets_set(family: Family, number: u32) -> &'static Set {
-    // Elements refer to their set as long as the program runs, so each is created once.
-    static ALL: Mutex<BTreeMap<(Family, u32), &'static Set>> = Mutex::new(BTreeMap::new());
-    let value: &[DataType] =
-        if family.is_v6() { &[DataType::Ipv6, DataType::Port] } else { &[DataType::Ipv4, DataType::Port] };
-    let value = Value::Data(value);
-    let set =
-        Set { table: INET, name: ANONYMOUS, key: &[DataType::Integer], value, intervals: false, anonymous: number };
-    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-    all.entry((family, number)).or_insert_with(|| Box::leak(Box::new(set)))
-}
-
-/// The steps that write the chain of a port again. `number` is the next free number of an anonymous set.
-fn write_chain(port: (Protocol, u16), targets: &BTreeSet<SocketAddr>, number: &mut u32) -> Vec<Step> {
-    let name = chain_name(port);
-    let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
-    for family in Family::BOTH {
-        let of_family = targets.iter().filter(|target| Family::of(target.ip()) == family);
-        let targets: Vec<&SocketAddr> = of_family.take(TARGETS).collect();
-        if targets.is_empty() {
-            continue;
-        }
-
-        // The kernel's hash has at least two values.
-        let slots = targets.len().max(2);
-        let set = targets_set(family, *number);
-        *number += 1;
-        steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
-        steps.extend(targets.iter().cycle().take(slots).zip(0_u32..).map(|(target, slot)| {
-            let data = Key::default().address(target.ip()).bytes(&target.port().to_be_bytes()).done();
-            Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
-        }));
-
-        let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
-        let rule = Rule::default().family(family).l4proto(port.0.number()).then([
-            Expression::Load(Selector::saddr(family), FIRST),
-            Expression::Load(Selector::SPORT, register(address)),
-            Expression::Hash { length: (address + DataType::Port.length()) as u32, modulus: slots as u32 },
-            Expression::Lookup(set),
-            Expression::Dnat { family },
-        ]);
-        steps.push(Step::AddRule(INET, name.clone(), rule.comment("the containers that publish the port")));
-    }
-    steps
-}
-
-/// The elements by which containers of the overlay are masqueraded when they use a port that leads to another host.
-fn hairpins(ports: &IngressPorts) -> Vec<Element> {
-    let elements = ports.iter().flat_map(|((protocol, _), port)| {
-        let remote = port.targets.iter().filter(|target| is_ingress_address(target.ip()));
-        remote.map(|target| {
-            let key = Key::default().ifname(&port.device).address(target.ip()).bytes(&[protocol.number()]);
-            Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes()))
-        })
-    });
-    elements.collect()
-}
-
-/// The elements of [`LOCAL_PORTS`].
-fn local_ports(ports: &IngressPorts) -> impl Iterator<Item = Element> {
-    let local = ports.iter().filter(|(_, port)| port.targets.iter().any(|target| !is_ingress_address(target.ip())));
-    local.map(|(port, _)| Element::new(&LOCAL_PORTS, port_key(*port)))
-}
-
-/// Whether an element of `hairpins4` or `hairpins6` is for an ingress address.
-fn is_remote(element: &Element) -> bool {
-    let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
-    let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);
-    let v6 = || address.get(..16).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).map(IpAddr::from);
-    let is_v6 = element.set.name == maps(Family::V6).hairpins.name;
-    (if is_v6 { v6() } else { v4() }).is_some_and(is_ingress_address)
-}
+/// Steps that must be in one transaction.
+type Change = Vec<Step>;
 
 /// Publishes exactly these ports. `earlier` are those of the last call; their rules are written again only if some are
 /// missing. Returns the ports whose rules were written or deleted.
@@ -142,84 +35,180 @@ pub(crate) fn set(
     wanted: &IngressPorts,
 ) -> Result<BTreeSet<(Protocol, u16)>, KernelError> {
     let mut written = BTreeSet::new();
-    if wanted.is_empty() && nft.elements(&[&PORTS])?.is_empty() {
+    if wanted.is_empty() && earlier.is_empty() && nft.elements(&[&PORTS])?.is_empty() {
         return Ok(written);
     }
 
-    let mut is_complete = false;
-    while !is_complete {
-        let mut changed = Vec::new();
-        nft.transact(|nft| {
-            changed.clear();
-            let names: Vec<String> = wanted.keys().copied().map(chain_name).collect();
-            let questions: Vec<Question<'_>> = names.iter().map(|name| Question::Chain(INET, name)).collect();
-            let base = Required { bases: vec![&port_maps::BASE, &LOCAL_PORTS_BASE], ..Required::default() };
-            let seen = look_up(nft, &base, &questions)?;
-            let mut steps = seen.create_chains(nft)?;
+    let (known, chains) = (port_chains(earlier), port_chains(wanted));
+    let mut races = 0;
+    loop {
+        create_bases(nft)?;
+        // Elements come before the rules that need them, and go after them.
+        let (mut changes, stale) = plan_elements(nft, required_elements(wanted, &chains))?;
+        changes.extend(plan_chains(nft, &known, &chains, &mut written)?);
+        changes.extend(stale);
 
-            let existing: HashMap<Vec<u8>, Element> =
-                nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
-            if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
-                let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
-                // Ports with conditions come first, because they are more specific.
-                steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
-            }
-
-            let mut elements = replace_elements(nft, wanted)?;
-            if elements.len() > MAX_STEPS {
-                elements.truncate(MAX_STEPS);
-                steps.append(&mut elements);
-                return Ok((Some(seen.generation), steps));
-            }
-            steps.append(&mut elements);
-
-            let mut number = 1;
-            for ((port, PortTargets { targets, .. }), answer) in wanted.iter().zip(&seen.answers) {
-                let jump = element(*port);
-                let has_rules = answer.chain().is_some_and(|chain| chain.uses > 1);
-                let is_known =
-                    earlier.get(port).is_some_and(|previous| previous.targets == *targets) || written.contains(port);
-                if !(is_known && has_rules) {
-                    steps.extend(write_chain(*port, targets, &mut number));
-                    changed.push(*port);
-                }
-                if !existing.contains_key(&jump.key) {
-                    steps.push(Step::AddElement(jump));
-                }
-                if steps.len() > MAX_STEPS {
-                    break;
-                }
-            }
-
-            is_complete = steps.len() <= MAX_STEPS;
-            if is_complete {
-                let keys: HashSet<Vec<u8>> = wanted.keys().map(|port| element(*port).key).collect();
-                for old in existing.into_values().filter(|element| !keys.contains(&element.key)) {
-                    let chain = old.target().map(str::to_owned);
-                    changed.extend(port_of(&old));
-                    steps.push(Step::DeleteElement(old));
-                    steps.extend(chain.map(|name| Step::DeleteChain(INET, name)));
-                }
-            }
-            Ok((Some(seen.generation), steps))
-        })?;
-        written.extend(changed);
-    }
-    Ok(written)
-}
-
-/// The steps after which the sets have exactly the [`hairpins`] and [`local_ports`] of these ports.
-fn replace_elements(nft: &mut Nft, wanted: &IngressPorts) -> Result<Vec<Step>, KernelError> {
-    let place = |element: Element| ((element.set.name, element.key.clone()), element);
-    // Several ports of the host may lead to one port of a container.
-    let mut wanted: BTreeMap<_, Element> = hairpins(wanted).into_iter().chain(local_ports(wanted)).map(place).collect();
-    let mut steps = Vec::new();
-    let existing = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter();
-    for (place, element) in existing.filter(is_remote).chain(nft.elements(&[&LOCAL_PORTS])?).map(place) {
-        if wanted.remove(&place).is_none() {
-            steps.push(Step::DeleteElement(element));
+        match commit(nft, changes) {
+            Err(error) if matches!(error.errno, ENOENT | EBUSY | EEXIST) && races < RACES => races += 1,
+            result => return result.map(|()| written),
         }
     }
-    steps.extend(wanted.into_values().map(Step::AddElement));
-    Ok(steps)
+}
+
+/// Creates what is missing of the sets, and of the rules that do not depend on ports.
+fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
+    let required = Required { bases: vec![&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE], ..Required::default() };
+    nft.transact(|nft| {
+        let seen = look_up(nft, &required, &[])?;
+        let mut steps = seen.create_chains(nft)?;
+        if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
+            let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
+            // Ports with conditions come first, because they are more specific.
+            steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
+        }
+        Ok((Some(seen.generation), steps))
+    })
+}
+
+/// Makes changes in their order, as many in a transaction as fit.
+fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
+    let mut steps = Vec::new();
+    for change in changes {
+        if !steps.is_empty() && steps.len() + change.len() > MAX_STEPS {
+            nft.commit(&std::mem::take(&mut steps))?;
+        }
+        steps.extend(change);
+    }
+    if steps.is_empty() { Ok(()) } else { nft.commit(&steps) }
+}
+
+/// Plans the changes after which [`PORTS`] leads to exactly the `wanted` chains. `known` chains have the right rules,
+/// if they have any. Adds the ports whose rules change to `written`.
+///
+/// A chain is created with its first element and deleted with its last one, so [`PORTS`] lists all chains.
+fn plan_chains(
+    nft: &mut Nft,
+    known: &BTreeMap<String, PortChain<'_>>,
+    wanted: &BTreeMap<String, PortChain<'_>>,
+    written: &mut BTreeSet<(Protocol, u16)>,
+) -> Result<Vec<Change>, KernelError> {
+    let answers = nft.ask(&wanted.keys().map(|name| Question::Chain(INET, name)).collect::<Vec<_>>())?.answers;
+    let mut existing: BTreeMap<Vec<u8>, Element> =
+        nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
+    let mut jumps = Jumps::count(existing.values(), wanted);
+
+    let (mut changes, mut sets) = (Vec::new(), 0);
+    for ((name, chain), answer) in wanted.iter().zip(answers) {
+        let has_rules = answer.chain().is_some_and(|state| state.uses > jumps.before(name));
+        let mut change = Change::new();
+        if !has_rules || known.get(name) != Some(chain) {
+            change = chain.write(&mut sets);
+            written.extend(chain.host_ports());
+        }
+
+        for port in chain.host_ports() {
+            let jump = Element { verdict: Some(Verdict::Jump(name.clone())), ..Element::new(&PORTS, port_key(port)) };
+            let old = existing.remove(&jump.key);
+            if old.as_ref() != Some(&jump) {
+                change.extend(old.into_iter().flat_map(|old| jumps.delete(old)));
+                change.push(Step::AddElement(jump));
+            }
+            changes.extend((!change.is_empty()).then(|| std::mem::take(&mut change)));
+        }
+    }
+
+    written.extend(existing.values().filter_map(port_of));
+    changes.extend(existing.into_values().map(|old| jumps.delete(old)));
+    Ok(changes)
+}
+
+/// How many elements of [`PORTS`] jump to each chain.
+struct Jumps {
+    to_wanted: HashMap<String, u32>,
+    to_stale: HashMap<String, u32>,
+}
+
+impl Jumps {
+    fn count<'a>(elements: impl Iterator<Item = &'a Element>, wanted: &BTreeMap<String, PortChain<'_>>) -> Self {
+        let (mut to_wanted, mut to_stale) = (HashMap::new(), HashMap::new());
+        for chain in elements.filter_map(Element::target) {
+            let counts = if wanted.contains_key(chain) { &mut to_wanted } else { &mut to_stale };
+            *counts.entry(chain.to_owned()).or_default() += 1;
+        }
+        Self { to_wanted, to_stale }
+    }
+
+    /// The jumps to a wanted chain before any change.
+    fn before(&self, chain: &str) -> u32 {
+        self.to_wanted.get(chain).copied().unwrap_or_default()
+    }
+
+    /// Deletes an element, and with the last one a stale chain.
+    fn delete(&mut self, element: Element) -> Change {
+        let chain = element.target().unwrap_or_default().to_owned();
+        let mut change = vec![Step::DeleteElement(element)];
+        if let Some(count) = self.to_stale.get_mut(&chain) {
+            *count -= 1;
+            change.extend((*count == 0).then_some(Step::DeleteChain(INET, chain)));
+        }
+        change
+    }
+}
+
+/// The port of an element of [`PORTS`].
+fn port_of(element: &Element) -> Option<(Protocol, u16)> {
+    let [protocol, _, _, _, high, low, ..] = element.key[..] else { return None };
+    Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
+}
+
+/// The elements of all sets but [`PORTS`].
+fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
+    let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
+    for (&(protocol, number), port) in ports {
+        // Containers of the overlay are masqueraded when they use a port that leads to another host.
+        for target in port.reachable().filter(|target| is_ingress_address(target.ip())) {
+            let key = Key::default().ifname(&port.device).address(target.ip()).bytes(&[protocol.number()]);
+            elements
+                .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
+        }
+        if port.reachable().any(|target| !is_ingress_address(target.ip())) {
+            elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
+        }
+        if port.retries && protocol == Protocol::Tcp {
+            elements.push(Element { key: number.to_be_bytes().into(), ..Element::new(&RETRY_PORTS, Key::default()) });
+        }
+    }
+    elements
+}
+
+/// Plans the changes that add or replace the `required` elements, and those that delete all others.
+fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, Vec<Change>), KernelError> {
+    let place = |element: Element| ((element.set.name, element.key.clone()), element);
+    let hairpins = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter().filter(is_remote);
+    let mut existing: HashMap<_, Element> =
+        hairpins.chain(nft.elements(&[&LOCAL_PORTS, &RETRY_PORTS, &TARGET_PORTS])?).map(place).collect();
+
+    // Several ports of the host may lead to one port of a container.
+    let required: HashMap<_, Element> = required.into_iter().map(place).collect();
+    let mut new = Vec::new();
+    for (place, element) in required {
+        match existing.remove(&place) {
+            Some(old) if old.data == element.data => {}
+            old => new.push(old.map(Step::DeleteElement).into_iter().chain([Step::AddElement(element)]).collect()),
+        }
+    }
+    if !new.is_empty() {
+        // No chain with a hook uses this map, so no base has it.
+        new.insert(0, vec![Step::AddSet(&TARGET_PORTS)]);
+    }
+    Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))
+}
+
+/// Whether an element of `hairpins4` or `hairpins6` is for an ingress address.
+fn is_remote(element: &Element) -> bool {
+    let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
+    let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);
+    let v6 = || address.get(..16).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).map(IpAddr::from);
+    let is_v6 = element.set.name == maps(Family::V6).hairpins.name;
+    (if is_v6 { v6() } else { v4() }).is_some_and(is_ingress_address)
 }

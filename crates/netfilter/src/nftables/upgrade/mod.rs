@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use model::{Family, KernelError, OwnerTag};
 
+use crate::firewalld::Member;
 use crate::nftables::definition::{
     BRIDGE, Base, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
 };
@@ -216,7 +217,7 @@ impl Upgrade {
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
             // firewalld's table has another handle, so the next ADD of the address adds it again.
-            self.new.elements.push(forwarding::zoned_element(0, subnet.into()));
+            self.new.elements.push(forwarding::zoned_element(0, &Member::Source(subnet.into())));
             let chain = SharedChain::of_subnet(&forwarding::ACCEPT, "", subnet.into());
             self.new.elements.push(chain.user(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
             self.add_chain(chain);

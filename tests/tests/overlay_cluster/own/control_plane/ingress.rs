@@ -81,7 +81,7 @@ impl Service {
 
     /// Opens connections from outside to a host. Returns each with the name of its container.
     #[track_caller]
-    fn open_connections(&self, host: usize) -> Vec<(String, TcpStream)> {
+    pub(super) fn open_connections(&self, host: usize) -> Vec<(String, TcpStream)> {
         let target = self.address(host, Family::V4);
         let open = |_| {
             let mut stream = self.fabric.cluster.outside().enter(|| TcpStream::connect(target)).expect("a connection");
@@ -101,7 +101,7 @@ pub(in crate::own) fn portmap(network: &str) -> Conf {
         .with("runtimeConfig", json!({"portMappings": [mapping("tcp"), mapping("udp")]}))
 }
 
-fn answer(stream: &mut TcpStream) -> std::io::Result<String> {
+pub(super) fn answer(stream: &mut TcpStream) -> std::io::Result<String> {
     let mut buffer = [0; 128];
     stream.write_all(b"?")?;
     let length = stream.read(&mut buffer)?;

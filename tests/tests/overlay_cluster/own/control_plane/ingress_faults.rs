@@ -11,7 +11,7 @@ use serde_json::json;
 use super::ingress::PORT;
 
 /// Hosts that have the network `shop`, and no container.
-fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
+pub(super) fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
     let cluster = Cluster::build(Plan::hosts(hosts).switched());
     let agents = Agents::start(&cluster);
     for host in cluster.hosts() {
@@ -22,7 +22,7 @@ fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
 
 /// Connects a container that publishes its port 80 as these ports of all hosts, with TCP and UDP.
 #[track_caller]
-fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16>) -> (NamedServer, Sandbox) {
+pub(super) fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16>) -> (NamedServer, Sandbox) {
     let sandbox = host.sandbox(name);
     let mappings =
         |port| ["tcp", "udp"].map(|protocol| json!({"hostPort": port, "containerPort": 80, "protocol": protocol}));
@@ -31,12 +31,12 @@ fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16>) -> (Name
     (NamedServer::start(&sandbox, 80, name), sandbox)
 }
 
-fn port_of(host: &Node) -> SocketAddr {
+pub(super) fn port_of(host: &Node) -> SocketAddr {
     SocketAddr::new(host.address(Family::V4, 0), PORT)
 }
 
 #[track_caller]
-fn assert_answers(client: &Namespace, target: SocketAddr, name: &str) {
+pub(super) fn assert_answers(client: &Namespace, target: SocketAddr, name: &str) {
     for udp in [false, true] {
         eventually(&format!("{name} answers {} at {target}", client.label()), || match ask(client, target, udp) {
             answer if answer.starts_with(name) => Ok(()),

@@ -3,13 +3,16 @@
 mod agent;
 mod commands;
 mod containers;
+mod firewalls;
 mod frr;
 mod healing;
 mod host_changes;
 pub(super) mod ingress;
 mod ingress_faults;
 mod ingress_speed;
+mod ingress_updates;
 mod keys;
+mod limits;
 mod members;
 mod names;
 mod parts;

@@ -1,0 +1,54 @@
+//! `cnm drain`: takes a container out of the ports that all hosts publish, before it is stopped.
+
+use agent_protocol::Request;
+use cni::{Code, Error};
+use libcni::cache::Attachment;
+use libcni::container;
+use libcni::runtime::Runtime;
+use libcni::sandbox::Sandbox;
+use model::Owner;
+use networks::agent;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::output::{Output, Style, escape_control_characters};
+
+/// The response of `overlay-agent`.
+#[derive(Deserialize)]
+struct Response {
+    /// The networks in which the container has ingress ports.
+    drained: Vec<String>,
+}
+
+/// Asks `overlay-agent` to send no new connections to a container. Returns when the other hosts know it.
+///
+/// # Errors
+/// If the container has no ingress port, or the agent does not answer.
+pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
+    let links = host_links(&runtime.attachments()?, argument)?;
+    let Response { drained } = agent::require(&Request::Drain { links })?;
+    if drained.is_empty() {
+        return Err(Error::config(format!("{argument} publishes no port in a network with ingress"))
+            .with_details("there is nothing to drain; `cnm overlay` lists the ports of all hosts"));
+    }
+
+    let text = format!("{argument} is drained in {}: its open connections go on", drained.join(", "));
+    let text = style.green(&escape_control_characters(&text));
+    Ok(Output::new(format!("{text}\n"), json!({"container": argument, "networks": drained})))
+}
+
+/// The names of the host's links to a container or a sandbox, in all its networks.
+fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>, Error> {
+    let mut sandbox = Sandbox::from_argument(argument)?;
+    if !attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns)) {
+        let container = container::find(attachments, argument)?.ok_or_else(|| {
+            Error::new(Code::UnknownContainer, format!("{argument} is not connected to a network on this host"))
+                .with_details("run the command on the container's host; `cnm overlay` shows which one that is")
+        })?;
+        sandbox = Sandbox::at(&container.netns);
+    }
+
+    let connected = attachments.iter().filter(|attachment| sandbox.is_at(&attachment.netns));
+    let owners = connected.map(|one| Owner::new(one.network.as_str(), one.container_id.as_str(), one.ifname.as_str()));
+    Ok(owners.map(|owner| owner.host_link()).collect())
+}

@@ -1,0 +1,154 @@
+//! The chains that select a container for a connection.
+//!
+//! A chain has one rule for each family. It lists the containers, and a hash of the client's address and port selects
+//! one. That is the same for all packets of a connection, so they reach the same container even if `conntrack --flush`
+//! has deleted the kernel's list of connections.
+//!
+//! Consecutive ports with the same containers share a chain: each list is an anonymous set, and the kernel searches all
+//! sets of a table for a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::sync::{Mutex, PoisonError};
+
+use model::{Family, Protocol};
+
+use crate::nftables::definition::{INET, set};
+use crate::nftables::ingress::targets::IngressPorts;
+use crate::nftables::port_maps::keep_loopback;
+use crate::wire::{
+    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Rule, Selector, Set, Step, Value, register,
+};
+
+/// Protocol and port of the host -> port of the containers, for the ports that share a chain.
+pub(super) static TARGET_PORTS: Set =
+    Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
+/// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
+const MAX_TARGETS: usize = 800;
+
+/// The chain of one port, or of a range.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PortChain<'a> {
+    pub(super) protocol: Protocol,
+    pub(super) ports: RangeInclusive<u16>,
+    /// The containers of the first port.
+    targets: &'a BTreeSet<SocketAddr>,
+}
+
+/// The chains of the ports that have containers, by their names.
+pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_>> {
+    let mut chains: Vec<PortChain<'_>> = Vec::new();
+    for (&(protocol, number), port) in ports.iter().filter(|(_, port)| !port.targets.is_empty()) {
+        let next = PortChain { protocol, ports: number..=number, targets: &port.targets };
+        match chains.last_mut() {
+            Some(chain) if chain.is_continued_by(&next) => chain.ports = *chain.ports.start()..=number,
+            _ => chains.push(next),
+        }
+    }
+    chains.into_iter().map(|chain| (chain.name(), chain)).collect()
+}
+
+pub(super) fn port_key((protocol, port): (Protocol, u16)) -> Key {
+    Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
+}
+
+impl PortChain<'_> {
+    fn name(&self) -> String {
+        let (protocol, first, last) = (self.protocol, self.ports.start(), self.ports.end());
+        if self.is_range() {
+            format!("ingress-{protocol}-{first}-{last}")
+        } else {
+            format!("ingress-{protocol}-{first}")
+        }
+    }
+
+    fn is_range(&self) -> bool {
+        self.ports.start() != self.ports.end()
+    }
+
+    /// The ports with their protocol.
+    pub(super) fn host_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        self.ports.clone().map(|port| (self.protocol, port))
+    }
+
+    /// Whether the containers all use the same port.
+    fn has_one_target_port(&self) -> bool {
+        self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
+    }
+
+    fn is_continued_by(&self, next: &Self) -> bool {
+        self.protocol == next.protocol
+            && self.ports.end().checked_add(1) == Some(*next.ports.start())
+            && self.targets.iter().map(SocketAddr::ip).eq(next.targets.iter().map(SocketAddr::ip))
+            && self.has_one_target_port()
+            && next.has_one_target_port()
+    }
+
+    /// The elements of [`TARGET_PORTS`] that the rules need. `ports` are those of [`port_chains`].
+    pub(super) fn target_ports(&self, ports: &IngressPorts) -> impl Iterator<Item = Element> {
+        self.host_ports().filter(|_| self.is_range()).filter_map(|port| {
+            let data = ports.get(&port)?.targets.first()?.port().to_be_bytes().to_vec();
+            Some(Element { data, ..Element::new(&TARGET_PORTS, port_key(port)) })
+        })
+    }
+
+    /// The steps that write the chain again. `sets` counts the anonymous sets.
+    pub(super) fn write(&self, sets: &mut u32) -> Vec<Step> {
+        let name = self.name();
+        let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
+        for family in Family::BOTH {
+            let of_family = self.targets.iter().filter(|target| Family::of(target.ip()) == family);
+            let targets: Vec<&SocketAddr> = of_family.take(MAX_TARGETS).collect();
+            if targets.is_empty() {
+                continue;
+            }
+
+            // The numbers need to differ only within a transaction.
+            *sets = *sets % MAX_STEPS as u32 + 1;
+            let set = targets_set(family, self.is_range(), *sets);
+            steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
+
+            // The kernel's hash has at least two values.
+            let slots = targets.len().max(2) as u32;
+            steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
+                let address = Key::default().address(target.ip());
+                let data = if self.is_range() { address } else { address.bytes(&target.port().to_be_bytes()) }.done();
+                Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
+            }));
+            steps.push(Step::AddRule(INET, name.clone(), self.rule(family, set, slots)));
+        }
+        steps
+    }
+
+    /// `dnat to jhash ip saddr . th sport mod <slots> map <set>`, for a range with the port from [`TARGET_PORTS`].
+    fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
+        let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
+        let select = Rule::default().family(family).l4proto(self.protocol.number()).then([
+            Expression::Load(Selector::saddr(family), FIRST),
+            Expression::Load(Selector::SPORT, register(address)),
+            Expression::Hash { length: (address + DataType::Port.length()) as u32, modulus: slots },
+            Expression::Lookup(set),
+        ]);
+        let target_port = [
+            Expression::Load(Selector::L4PROTO, register(address)),
+            Expression::Load(Selector::DPORT, register(address + DataType::Protocol.length())),
+            Expression::Map(&TARGET_PORTS, register(address)),
+        ];
+        let select = if self.is_range() { select.then(target_port) } else { select };
+        select.then([Expression::Dnat { family }]).comment("the containers that publish the port")
+    }
+}
+
+/// The list of containers in a rule: anonymous set number `number` of the transaction. That of a range has no ports.
+fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
+    // Elements refer to their set as long as the program runs, so each is created once.
+    static ALL: Mutex<BTreeMap<(Family, bool, u32), &'static Set>> = Mutex::new(BTreeMap::new());
+    let value: &[DataType] =
+        if family.is_v6() { &[DataType::Ipv6, DataType::Port] } else { &[DataType::Ipv4, DataType::Port] };
+    let value = Value::Data(if is_range { &value[..1] } else { value });
+    let set =
+        Set { table: INET, name: ANONYMOUS, key: &[DataType::Integer], value, intervals: false, anonymous: number };
+    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    all.entry((family, is_range, number)).or_insert_with(|| Box::leak(Box::new(set)))
+}

@@ -1,0 +1,69 @@
+//! Endpoints as gossip entries.
+//!
+//! chitchat never sends a value that is larger than a message, nor any later value of the same host. So an endpoint
+//! with thousands of names or ports is split: the entry of its MAC address has the first ones, and further entries have
+//! the rest. Agents of 1d1cf5d and 22bfaad ignore those.
+
+use std::collections::BTreeMap;
+
+use chitchat::NodeState;
+use model::Mac;
+
+use super::records::{EndpointRecord, Endpoints, decode, encode};
+use crate::networks::Endpoint;
+
+/// The largest endpoint in one entry, in bytes. A message has 65,507.
+const MAX_BYTES: usize = 60_000;
+/// How many names and ports an entry of a larger endpoint has: at most 16 kB of each.
+const NAMES_PER_ENTRY: usize = 64;
+const PORTS_PER_ENTRY: usize = 128;
+
+/// The key of an endpoint's entry number `number`.
+fn key(mac: Mac, number: usize) -> String {
+    if number == 0 { mac.to_string() } else { format!("{mac} continued {number}") }
+}
+
+/// The endpoint to which an entry belongs.
+pub(super) fn mac_of_key(key: &str) -> Option<Mac> {
+    key.split(' ').next()?.parse().ok()
+}
+
+/// The entries of a host's endpoints in the gossip instance of their network.
+pub(super) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
+    let mut entries = BTreeMap::new();
+    for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
+        if whole.len() <= MAX_BYTES {
+            entries.insert(whole_key, whole);
+        } else {
+            entries.extend(encode("", split(record).enumerate().map(|(number, part)| (key(*mac, number), part))));
+        }
+    }
+    entries
+}
+
+/// Records with the addresses of an endpoint, and a part of its names and ports each.
+fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
+    let Endpoint { addresses, names, ports, drained } = &record.endpoint;
+    let (mut names, mut ports) = (names.iter().cloned(), ports.iter().copied());
+    std::iter::from_fn(move || {
+        let endpoint = Endpoint {
+            addresses: addresses.clone(),
+            names: names.by_ref().take(NAMES_PER_ENTRY).collect(),
+            ports: ports.by_ref().take(PORTS_PER_ENTRY).collect(),
+            drained: *drained,
+        };
+        let is_empty = endpoint.names.is_empty() && endpoint.ports.is_empty();
+        (!is_empty).then_some(EndpointRecord { sequence: record.sequence, endpoint })
+    })
+}
+
+/// Joins the entries of an endpoint. `None` if the host does not have it.
+pub(super) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
+    let mut parts = (0..).map_while(|number| decode::<EndpointRecord>(state.get(&key(mac, number))?));
+    let mut record = parts.next()?;
+    for EndpointRecord { endpoint, .. } in parts {
+        record.endpoint.names.extend(endpoint.names);
+        record.endpoint.ports.extend(endpoint.ports);
+    }
+    Some(record)
+}

@@ -1,0 +1,60 @@
+//! The containers of this host that `cnm drain` has taken out.
+//!
+//! Each is known by the index of its link on the host. A container that is started again may have the same id and
+//! address, but gets a new link. A file in `/run` keeps the indexes while the agent is restarted.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use linux::Linux;
+use model::{Kernel as _, KernelError, Link, LinkName, Netns, OwnerTag};
+use system::file::{self, Access, Durability};
+
+/// The links of the drained containers.
+pub(super) struct Drained {
+    path: PathBuf,
+    links: BTreeSet<u32>,
+}
+
+impl Drained {
+    /// Reads what the previous process has saved.
+    pub(super) fn open(path: PathBuf) -> Self {
+        let links = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        Self { path, links: links.unwrap_or_default() }
+    }
+
+    pub(super) fn add(&mut self, links: &[Link]) -> Result<(), KernelError> {
+        self.links.extend(links.iter().map(|link| link.index));
+        self.save()
+    }
+
+    /// The addresses of the containers, each with the index of its bridge. Forgets those whose link is deleted.
+    pub(super) fn addresses(&mut self, linux: &mut Linux) -> Result<BTreeSet<(u32, IpAddr)>, KernelError> {
+        let mut links = Vec::new();
+        for index in &self.links {
+            links.extend(linux.link(Netns::Host, &LinkName::Index(*index))?);
+        }
+        if links.len() < self.links.len() {
+            self.links = links.iter().map(|link| link.index).collect();
+            self.save()?;
+        }
+        Ok(links.iter().flat_map(container_addresses).collect())
+    }
+
+    fn save(&self) -> Result<(), KernelError> {
+        let Self { path, links } = self;
+        let text = serde_json::to_vec(links).unwrap_or_default();
+        let saved = if links.is_empty() {
+            file::remove(path)
+        } else {
+            file::replace(path, &path.with_extension("drained.new"), &text, Access::Private, Durability::Volatile)
+        };
+        saved.map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+    }
+}
+
+/// The addresses of the container behind a link, each with the index of its bridge.
+pub(super) fn container_addresses(link: &Link) -> impl Iterator<Item = (u32, IpAddr)> {
+    OwnerTag::addresses(&link.alias).into_iter().map(|net| (link.master, net.addr()))
+}

@@ -1,0 +1,78 @@
+//! Remembers the containers of unreachable hosts, so that their connections survive a short outage.
+//!
+//! The cluster forgets such a host after two seconds, and new connections avoid it. Open ones need their ingress
+//! address and their entry in connection tracking when the host returns.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::networks::{RemoteNetwork, Vni};
+
+/// How long connections wait for an unreachable host: for an outage of a minute, and until the agents meet again.
+const OUTAGE_TIME: Duration = Duration::from_secs(80);
+
+/// What each host had in a network when it became unreachable, by its tunnel address, and when that was.
+#[derive(Default)]
+pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
+
+impl Outages {
+    /// Copies the gateway of a host, and its containers with ports.
+    pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
+        let mut host = RemoteNetwork::default();
+        for (mac, located) in remote.endpoints.iter().filter(|(_, located)| located.vtep == vtep) {
+            if located.endpoint.is_gateway() || !located.endpoint.ports.is_empty() {
+                host.endpoints.insert(*mac, located.clone());
+            }
+        }
+        host.ingress.extend(remote.ingress.get_key_value(&vtep));
+
+        // A host may be forgotten again before its endpoints have returned.
+        if !host.endpoints.is_empty() {
+            self.0.insert((vni, vtep), (host, Instant::now()));
+        }
+    }
+
+    /// What the hosts had that are still unreachable. `remote` has the reachable ones.
+    pub(super) fn unreachable(&mut self, vni: Vni, remote: &RemoteNetwork) -> RemoteNetwork {
+        self.0.retain(|_, (_, since)| since.elapsed() < OUTAGE_TIME);
+
+        let mut unreachable = RemoteNetwork::default();
+        for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
+            // The host's record returns before its endpoints.
+            if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
+                unreachable.endpoints.extend(host.endpoints.clone());
+                unreachable.ingress.extend(&host.ingress);
+            }
+        }
+        unreachable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Mac;
+
+    use super::*;
+    use crate::networks::{Endpoint, RemoteEndpoint};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_host_is_remembered_until_it_returns_or_the_outage_is_long() {
+        let vtep = IpAddr::from([192, 0, 2, 2]);
+        let gateway = (Mac([2, 0, 0, 0, 0, 2]), RemoteEndpoint { vtep, endpoint: Endpoint::default() });
+        let (with_host, without) =
+            (RemoteNetwork { endpoints: [gateway].into(), ..Default::default() }, Default::default());
+        let mut outages = Outages::default();
+        outages.begin(7, vtep, &with_host);
+
+        tokio::time::advance(Duration::from_secs(65)).await;
+        assert_eq!(outages.unreachable(7, &without), with_host);
+        assert_eq!(outages.unreachable(7, &with_host), without);
+        assert_eq!(outages.unreachable(8, &without), without);
+
+        tokio::time::advance(Duration::from_secs(30)).await;
+        assert_eq!(outages.unreachable(7, &without), without);
+    }
+}

@@ -1,0 +1,187 @@
+//! Finds the TCP ports on which containers of this host do not listen.
+//!
+//! A probe is a SYN from the gateway's address. The kernel answers the SYN-ACK with a reset, so the server accepts no
+//! connection. Only a reset means closed: a container's firewall that drops or rejects the probe changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tracing::debug;
+
+use crate::checksum::checksum;
+
+/// After how many probes without a reply a closed port counts as open again.
+const SILENT_ROUNDS: u8 = 4;
+/// How many probes are sent before the replies are read. They must fit into the socket's buffer.
+const MAX_UNREAD: usize = 64;
+
+const SYN: u8 = 2;
+const RST: u8 = 4;
+
+/// An address of this host in an overlay, from which probes are sent.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Gateway {
+    /// Index and name of the bridge.
+    pub(super) link: u32,
+    pub(super) device: String,
+    pub(super) address: IpAddr,
+}
+
+/// The ports of containers that are probed.
+#[derive(Default)]
+pub(super) struct Probes {
+    gateways: BTreeMap<Gateway, Prober>,
+    /// Whether a port has opened or closed since the last call of [`Probes::repeat`].
+    has_changed: bool,
+}
+
+/// The probes of one gateway.
+#[derive(Default)]
+struct Prober {
+    /// `None` as long as it cannot be opened, for example because the address is tentative.
+    socket: Option<SynSocket>,
+    targets: BTreeSet<SocketAddr>,
+    /// The closed ports, with the number of probes since their last reset.
+    closed: BTreeMap<SocketAddr, u8>,
+}
+
+impl Probes {
+    /// Replaces the ports. New ones are probed at once, so that a container is not advertised as open before it is.
+    pub(super) fn set_targets(&mut self, targets: BTreeMap<Gateway, BTreeSet<SocketAddr>>) {
+        let mut previous = std::mem::take(&mut self.gateways);
+        for (gateway, targets) in targets {
+            let mut prober = previous.remove(&gateway).unwrap_or_default();
+            let new = &targets - &prober.targets;
+            let count = prober.closed.len();
+            prober.closed.retain(|target, _| targets.contains(target));
+            prober.targets = targets;
+
+            self.has_changed |= prober.closed.len() < count;
+            self.has_changed |= !new.is_empty() && prober.probe(&gateway, &new);
+            self.gateways.insert(gateway, prober);
+        }
+        self.has_changed |= previous.values().any(|prober| !prober.closed.is_empty());
+    }
+
+    /// Probes all ports. Returns whether any has opened or closed since the last call.
+    pub(super) fn repeat(&mut self) -> bool {
+        for (gateway, prober) in &mut self.gateways {
+            self.has_changed |= prober.probe(gateway, &prober.targets.clone());
+        }
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Whether a container behind the bridge with this index refuses connections to a port.
+    pub(super) fn is_closed(&self, link: u32, target: SocketAddr) -> bool {
+        self.gateways.iter().any(|(gateway, prober)| gateway.link == link && prober.closed.contains_key(&target))
+    }
+}
+
+impl Prober {
+    /// Probes some of the targets. Returns whether any has opened or closed.
+    ///
+    /// It does not wait: the kernel normally passes a packet through a veth pair, and answers it, within send(2). A
+    /// later reply is read by the next call.
+    fn probe(&mut self, gateway: &Gateway, targets: &BTreeSet<SocketAddr>) -> bool {
+        if self.socket.is_none() {
+            let socket = SynSocket::open(gateway);
+            self.socket = socket.inspect_err(|error| debug!("cannot probe ports on {}: {error}", gateway.device)).ok();
+        }
+        let Some(socket) = &self.socket else { return false };
+        let before: Vec<SocketAddr> = self.closed.keys().copied().collect();
+
+        self.closed.retain(|target, silent| {
+            *silent += u8::from(targets.contains(target));
+            *silent <= SILENT_ROUNDS
+        });
+        for some in Vec::from_iter(targets).chunks(MAX_UNREAD) {
+            some.iter().for_each(|target| socket.send(**target));
+            for (target, flags) in socket.replies().filter(|(target, _)| self.targets.contains(target)) {
+                if flags & RST != 0 {
+                    self.closed.insert(target, 0);
+                } else if flags & SYN != 0 {
+                    self.closed.remove(&target);
+                }
+            }
+        }
+        !self.closed.keys().eq(&before)
+    }
+}
+
+/// Sends SYN segments, and receives the replies.
+struct SynSocket {
+    /// A raw socket. The standard library has no type for it, but its UDP socket makes the same system calls.
+    raw: UdpSocket,
+    source: SocketAddr,
+    /// Keeps other programs from using the source port.
+    _reservation: Socket,
+}
+
+impl SynSocket {
+    fn open(gateway: &Gateway) -> io::Result<Self> {
+        let address = SocketAddr::new(gateway.address, 0);
+        let reservation = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        reservation.bind(&address.into())?;
+        let source = reservation.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
+
+        let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(Protocol::TCP))?;
+        raw.attach_filter(&only_to_port(source))?;
+        raw.bind_device(Some(gateway.device.as_bytes()))?;
+        raw.bind(&address.into())?;
+        Ok(Self { raw: raw.into(), source, _reservation: reservation })
+    }
+
+    fn send(&self, target: SocketAddr) {
+        // Ignore errors: a port without a reply counts as open.
+        let _ = self.raw.send_to(&syn_segment(self.source, target), (target.ip(), 0));
+    }
+
+    /// The sender and the TCP flags of each reply that has arrived.
+    fn replies(&self) -> impl Iterator<Item = (SocketAddr, u8)> {
+        std::iter::from_fn(|| {
+            let mut packet = [0; 80];
+            let (_, sender) = self.raw.recv_from(&mut packet).ok()?;
+            // Raw IPv4 sockets receive the IP header, too. Its length is in its first byte.
+            let segment = &packet[if sender.is_ipv4() { usize::from(packet[0] & 15) * 4 } else { 0 }..];
+            Some((SocketAddr::new(sender.ip(), u16::from_be_bytes([segment[0], segment[1]])), segment[13]))
+        })
+    }
+}
+
+/// A socket filter for the segments to one port. Without it, a raw socket receives all TCP packets to its address.
+fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
+    const LOAD_X_IP_HEADER_LENGTH: u16 = 0xb1;
+    const LOAD_X: u16 = 0x01;
+    const LOAD_HALF_WORD_BEHIND_X: u16 = 0x48;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    [
+        SockFilter::new(if address.is_ipv4() { LOAD_X_IP_HEADER_LENGTH } else { LOAD_X }, 0, 0, 0),
+        SockFilter::new(LOAD_HALF_WORD_BEHIND_X, 0, 0, 2),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 1, address.port().into()),
+        SockFilter::new(RETURN, 0, 0, u32::MAX),
+        SockFilter::new(RETURN, 0, 0, 0),
+    ]
+}
+
+/// A TCP header with the flag SYN and no options.
+fn syn_segment(source: SocketAddr, target: SocketAddr) -> [u8; 20] {
+    const TCP: u8 = 6;
+    let mut segment = [0; 20];
+    segment[..2].copy_from_slice(&source.port().to_be_bytes());
+    segment[2..4].copy_from_slice(&target.port().to_be_bytes());
+    segment[4..8].copy_from_slice(&rand::random::<[u8; 4]>());
+    // The length in words, the flags, and the window.
+    segment[12..16].copy_from_slice(&[5 << 4, SYN, 0xff, 0xff]);
+
+    // The pseudo headers of IPv4 and IPv6 differ only in zeros and in the order of their words.
+    let octets = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    let sum = checksum(&[&octets(source)[..], &octets(target), &[0, TCP, 0, 20], &segment].concat());
+    segment[16..18].copy_from_slice(&sum);
+    segment
+}
