@@ -4,10 +4,11 @@
 //! the other hosts, and writes the names that it receives to separate files. A container that is connected without
 //! `dnsname` has only the id and name in the alias of its link.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dns::{Directory, RemoteEntry};
 use model::KernelError;
@@ -18,6 +19,29 @@ use tracing::warn;
 
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
+
+/// The change of a round-trip time that is ignored, in addition to 2 % of it. Each change rewrites the host's names.
+const JITTER: Duration = Duration::from_micros(500);
+
+/// The round-trip times in the files of the DNS server, by tunnel address. Near hosts have none.
+#[derive(Default)]
+pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
+
+impl RoundTrips {
+    /// Takes the measured times that differ by more than jitter. If it returns true, call [`write_remote`] next.
+    pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
+        let steady = measured.into_iter().map(|(vtep, time)| {
+            let written = self.of(vtep);
+            (vtep, if time.abs_diff(written) > JITTER + written / 50 { time } else { written })
+        });
+        let steady: BTreeMap<IpAddr, Duration> = steady.filter(|(_, time)| *time > JITTER).collect();
+        std::mem::replace(&mut self.0, steady) != self.0
+    }
+
+    fn of(&self, vtep: IpAddr) -> Duration {
+        self.0.get(&vtep).copied().unwrap_or_default()
+    }
+}
 
 /// Watches the files of the DNS server. The result is notified when a network's file was replaced or deleted.
 ///
@@ -68,12 +92,14 @@ pub(crate) fn add_local(networks: &mut LocalNetworks) -> Result<(), KernelError>
 pub(crate) fn write_remote(
     networks: &LocalNetworks,
     remote: &RemoteNetworks,
+    round_trips: &RoundTrips,
     keeps: impl Fn(IpAddr) -> bool,
 ) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
     for (vni, network) in networks {
         let endpoints = remote.get(vni).into_iter().flat_map(|network| network.endpoints.values());
-        directory.set_remote(&network.definition.name, &endpoints.filter_map(entry).collect::<Vec<_>>(), &keeps)?;
+        let entries: Vec<RemoteEntry> = endpoints.filter_map(|endpoint| entry(endpoint, round_trips)).collect();
+        directory.set_remote(&network.definition.name, &entries, &keeps)?;
     }
     directory.remove_remote_except(networks.values().map(|network| network.definition.name.as_str()))
 }
@@ -83,11 +109,12 @@ pub(crate) fn change_remote(
     networks: &LocalNetworks,
     changes: &EndpointChanges,
     remote: &RemoteNetworks,
+    round_trips: &RoundTrips,
 ) -> Result<(), KernelError> {
     for (vni, network) in networks {
         let changed = changes.iter().filter(|((changed_vni, _), _)| changed_vni == vni);
-        let new = changed.clone().filter_map(|((_, mac), _)| entry(remote.get(vni)?.endpoints.get(mac)?));
-        let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?));
+        let new = changed.clone().filter_map(|((_, mac), _)| entry(remote.get(vni)?.endpoints.get(mac)?, round_trips));
+        let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?, round_trips));
         let (old, new): (Vec<_>, Vec<_>) = (old.collect(), new.collect());
         if !(old.is_empty() && new.is_empty()) {
             Directory::unlocked().change_remote(&network.definition.name, &old, &new)?;
@@ -97,8 +124,29 @@ pub(crate) fn change_remote(
 }
 
 /// The names of a container on another host. `None` if it has none.
-fn entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint) -> Option<RemoteEntry> {
+fn entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
     let (id, names) = endpoint.names.split_first()?;
     let addresses = endpoint.addresses.iter().copied().collect();
-    Some(RemoteEntry { host: *vtep, id: id.clone(), addresses, names: names.to_vec() })
+    Some(RemoteEntry {
+        host: *vtep,
+        round_trip: round_trips.of(*vtep),
+        id: id.clone(),
+        addresses,
+        names: names.to_vec(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jitter_does_not_rewrite_the_names() {
+        let (mut round_trips, vtep) = (RoundTrips::default(), IpAddr::from([192, 0, 2, 2]));
+        for (measured, written) in [(300, 0), (40_000, 40_000), (41_000, 40_000), (43_000, 43_000), (200, 0)] {
+            let (before, written) = (round_trips.of(vtep), Duration::from_micros(written));
+            assert_eq!(round_trips.update([(vtep, Duration::from_micros(measured))].into()), before != written);
+            assert_eq!(round_trips.of(vtep), written);
+        }
+    }
 }

@@ -139,15 +139,15 @@ impl Paths {
         }
     }
 
-    /// Waits until a measurement has changed the problem of a path, or found its first round-trip time. Returns `false`
+    /// Waits until a measurement has changed the problem of a path. Returns `false`
     /// when none is running. Can be cancelled.
     pub(crate) async fn changed(&mut self) -> bool {
         while let Some(Ok((path, measurement))) = self.running.join_next().await {
             self.started.remove(&path);
             let Some(state) = self.paths.get_mut(&path) else { continue };
-            let before = (state.confirmed_fault(), state.round_trips.is_empty());
+            let before = state.confirmed_fault();
             state.add(measurement);
-            if (state.confirmed_fault(), state.round_trips.is_empty()) != before {
+            if state.confirmed_fault() != before {
                 return true;
             }
         }

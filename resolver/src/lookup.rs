@@ -49,13 +49,20 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<Network>]) -> Lookup {
 
 /// The records for the addresses of the wanted family.
 ///
-/// Clients use the first address. So the containers of this host come first, and both groups are in random order.
+/// Clients use the first address. So the containers of this host come first, then those of the nearer hosts. Each group
+/// is in random order.
 fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>> {
-    let is_wanted = |ip: &IpAddr| query.kind == ANY || ip.is_ipv4() == (query.kind == A);
+    let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
+    let mut addresses = addresses.iter().filter(is_wanted).peekable();
     let mut records = Vec::new();
-    for group in addresses.chunk_by(|one, next| one.location == next.location) {
-        let mut ips: Vec<IpAddr> = group.iter().map(|address| address.ip).filter(is_wanted).collect();
+    while let Some(nearest) = addresses.next().filter(|_| records.len() < query.too_many_addresses()) {
+        let mut ips = vec![nearest.ip];
+        while let Some(address) = addresses.next_if(|address| nearest.location.is_as_near_as(address.location)) {
+            ips.push(address.ip);
+        }
+        ips.sort_unstable();
         ips.dedup();
+
         let (chosen, _) = ips.partial_shuffle(&mut rand::rng(), query.too_many_addresses());
         records.extend(chosen.iter().copied().map(Record::Address));
     }

@@ -3,9 +3,13 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use dns::Container;
 use model::is_domain_name;
+
+/// Hosts whose round-trip times differ by no more than this share the clients.
+const SAME_DISTANCE: Duration = Duration::from_millis(2);
 
 /// What the resolver knows about a network.
 #[derive(Debug, Clone, Default)]
@@ -33,11 +37,22 @@ pub(crate) struct Address {
     pub(crate) ip: IpAddr,
 }
 
-/// Where a container runs.
+/// Where a container runs, the nearest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Location {
     ThisHost,
-    OtherHost,
+    /// With the round-trip time.
+    OtherHost(Duration),
+}
+
+impl Location {
+    /// Whether a location that is not nearer counts as equally near.
+    pub(crate) fn is_as_near_as(self, farther: Self) -> bool {
+        match (self, farther) {
+            (Self::OtherHost(near), Self::OtherHost(far)) => far.saturating_sub(near) <= SAME_DISTANCE,
+            _ => self == farther,
+        }
+    }
 }
 
 /// A change of a list in an index.
@@ -62,7 +77,7 @@ impl Network {
 
     fn change_container(&mut self, change: Change, line: &str) {
         let container = Container::parse(line);
-        let location = if container.is_local { Location::ThisHost } else { Location::OtherHost };
+        let location = if container.is_local { Location::ThisHost } else { Location::OtherHost(container.round_trip) };
         // The name of a network can be one that DNS cannot have.
         let first =
             container.names.first().into_iter().flat_map(|name| [format!("{name}.{}", self.name), name.clone()]);

@@ -208,7 +208,7 @@ mod tests {
 
     fn db(host: u8, number: u8) -> RemoteEntry {
         let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, 2, number].into()]);
-        RemoteEntry { host, id: "one".into(), addresses, names: vec!["db".into()] }
+        RemoteEntry { host, round_trip: Duration::ZERO, id: "one".into(), addresses, names: vec!["db".into()] }
     }
 
     #[track_caller]

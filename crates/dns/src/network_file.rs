@@ -11,11 +11,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use model::{DnsEntry, Owner, is_domain_name};
 
 /// The first character of ids of containers on other hosts. Container ids cannot begin with it.
 const REMOTE: char = '@';
+/// The character between the id of a container on a distant host, and the round-trip time in microseconds.
+const ROUND_TRIP: char = '+';
 /// The id and the tag of containers that another plugin has connected. They are only known by their addresses.
 const FOREIGN: &str = "-";
 
@@ -24,6 +27,8 @@ const FOREIGN: &str = "-";
 pub struct RemoteEntry {
     /// The tunnel address of its host.
     pub host: IpAddr,
+    /// The round-trip time to its host. Zero for a near host, and if it is unknown.
+    pub round_trip: Duration,
     /// The container id.
     pub id: String,
     /// Its addresses.
@@ -37,7 +42,12 @@ impl RemoteEntry {
     pub(crate) fn line(&self) -> Option<String> {
         let names: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| is_domain_name(name)).collect();
         let is_valid = is_container_id(&self.id) && !names.is_empty() && !self.addresses.is_empty();
-        is_valid.then(|| line(&format!("{REMOTE}{}/{}", self.host, self.id), &self.addresses, &names))
+
+        let mut id = format!("{REMOTE}{}/{}", self.host, self.id);
+        if !self.round_trip.is_zero() {
+            id += &format!("{ROUND_TRIP}{}", self.round_trip.as_micros());
+        }
+        is_valid.then(|| line(&id, &self.addresses, &names))
     }
 }
 
@@ -60,6 +70,8 @@ pub struct Container {
     pub names: Vec<String>,
     /// Whether it is on this host.
     pub is_local: bool,
+    /// [`RemoteEntry::round_trip`].
+    pub round_trip: Duration,
 }
 
 impl Container {
@@ -67,13 +79,15 @@ impl Container {
     #[must_use]
     pub fn parse(line: &str) -> Self {
         let is_local = !line.starts_with(REMOTE);
-        let mut fields = line.split(' ').skip(1);
+        let mut fields = line.split(' ');
+        let micros = fields.next().and_then(|id| id.split_once(ROUND_TRIP)?.1.parse().ok());
         let [v4, v6, names] = [(); 3].map(|()| fields.next().unwrap_or_default());
         let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
         Self {
             addresses: addresses(v4).chain(addresses(v6)).collect(),
             names: names.split(',').filter(is_name).map(str::to_owned).collect(),
             is_local,
+            round_trip: Duration::from_micros(micros.unwrap_or_default()),
         }
     }
 }
@@ -240,6 +254,7 @@ mod tests {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         RemoteEntry {
             host: "192.0.2.2".parse().unwrap(),
+            round_trip: Duration::ZERO,
             id: id.into(),
             addresses: vec!["10.1.2.2".parse().unwrap()],
             names,

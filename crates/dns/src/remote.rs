@@ -119,6 +119,7 @@ mod tests {
     fn entry(host: usize, id: &str, address: &str, name: &str) -> RemoteEntry {
         RemoteEntry {
             host: HOSTS[host].parse().unwrap(),
+            round_trip: std::time::Duration::ZERO,
             id: id.into(),
             addresses: vec![address.parse().unwrap()],
             names: vec![name.into()],

@@ -122,6 +122,7 @@ pub fn complete_subnets(
         used.extend(subnets::of_host()?);
     }
     for NewSubnet { subnet, .. } in &subnets {
+        check_specified(subnet)?;
         check_free(subnet, &used)?;
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
@@ -170,6 +171,15 @@ fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<I
             "choose one with --subnet, or add a pool to /etc/cni/cnm.toml (see cnm network create --help)",
         )
     })
+}
+
+/// Refuses `0.0.0.0/24` and `::/64`, with which Docker 29 asks for any subnet of this size.
+fn check_specified(subnet: &IpNet) -> Result<(), Error> {
+    if !subnet.network().is_unspecified() || subnet.prefix_len() == 0 {
+        return Ok(());
+    }
+    Err(Error::config(format!("subnet {subnet}: a subnet cannot be chosen by its size alone"))
+        .with_details("name its address, or leave out --subnet to get a free one"))
 }
 
 fn check_free(subnet: &IpNet, used: &[UsedSubnet]) -> Result<(), NetworkError> {

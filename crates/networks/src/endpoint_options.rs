@@ -14,7 +14,8 @@ use crate::properties::has_family;
 /// Docker's option with the name of the interface.
 pub const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const MAC: &str = "com.docker.network.endpoint.macaddress";
-const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
+/// Docker's option with the sysctls of the interface.
+pub const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 
 /// Parses a MAC address that an interface can have.
 pub fn parse_mac(text: &str) -> Result<Mac, String> {
@@ -118,6 +119,14 @@ impl DriverOptions {
         let changed = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
         Ok(NetworkConfig { file: network.file, ..changed })
     }
+}
+
+/// The network with the value of [`SYSCTLS`] for one container.
+///
+/// # Errors
+/// If the value is invalid.
+pub fn with_sysctls(runtime: &Runtime, network: NetworkConfig, value: &str) -> Result<NetworkConfig, Error> {
+    DriverOptions::parse(&[(SYSCTLS.to_owned(), value.to_owned())])?.apply(runtime, network, None)
 }
 
 /// Adds sysctls to the plugin `tuning`, which sets them in the container.

@@ -34,7 +34,8 @@ const IPV6_EXAMPLE: &str = "fd00:94::/64";
 /// # Errors
 /// Without a subnet. The error has the complete command.
 pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<Value, Error> {
-    let Some(subnet) = request.pool else {
+    // With `0.0.0.0/24`, Docker asks for any subnet of this size. Each host could get another one.
+    let Some(subnet) = request.pool.filter(|subnet| !subnet.network().is_unspecified()) else {
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
         let examples: Vec<IpNet> = IPV6_EXAMPLE.parse().into_iter().filter(|_| request.v6).collect();
         let command = command(runtime, &examples, false, &BTreeMap::new());

@@ -1,6 +1,7 @@
 //! Asks Docker about its networks and containers. Its calls of the driver do not have their names.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use cni::{Code, Error};
@@ -52,6 +53,17 @@ pub(crate) struct EndpointInfo {
     #[serde(rename = "DNSNames")]
     pub(crate) dns_names: Vec<String>,
     pub(crate) aliases: Vec<String>,
+    #[serde(rename = "IPAMConfig")]
+    pub(crate) requested: RequestedAddresses,
+}
+
+/// The addresses that the user has requested for an endpoint.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RequestedAddresses {
+    /// `--link-local-ip`. Docker does not pass them to a driver.
+    #[serde(rename = "LinkLocalIPs")]
+    pub(crate) link_local: Vec<IpAddr>,
 }
 
 /// A container, as Docker describes it.

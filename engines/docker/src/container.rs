@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cni::Error;
+use ipnet::IpNet;
 use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container::{ENGINE_ID, POD_NAME};
@@ -11,8 +12,9 @@ use libcni::metadata::Origin;
 use libcni::plugin_chain::join_errors;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::lock;
-use model::LockMode;
+use libcni::sandbox::{Sandbox, lock};
+use model::errno::EEXIST;
+use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
 use networks::store::{self, docker::DOCKERS_PORTS};
 use serde_json::{Value, json};
 
@@ -99,8 +101,26 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
 
     let repaired = repair(runtime, &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
+    let repaired = repaired.and(add_link_local_addresses(&attachment, container));
     // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.
     runtime.cache.write(&attachment).and(repaired)
+}
+
+/// Adds the addresses of `--link-local-ip`. Docker does it only for an interface that it has moved into the container.
+fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
+    let endpoints = container.network_settings.networks.values().filter(|one| one.id == attachment.container_id);
+    let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
+        let net = IpNet::new_assert(*address, if address.is_ipv4() { 16 } else { 64 });
+        Change::AddAddress(LinkName::Name(attachment.ifname.clone()), Address::new(net, address.is_ipv6()))
+    });
+    let changes: Vec<Change> = changes.collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+
+    let answers = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
+    let error = answers.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
+    error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Adds the id, names and ports to the settings for the plugins. `container` is the answer of Docker's API.

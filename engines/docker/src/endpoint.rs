@@ -12,8 +12,8 @@ use libcni::sandbox::{Sandbox, lock};
 use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::attach::Connector;
-use networks::endpoint_options::IFNAME;
-use networks::store::docker::{self as saved, DockerNetwork, GATEWAY_ONLY, START_TIMEOUT};
+use networks::endpoint_options::{IFNAME, SYSCTLS, with_sysctls};
+use networks::store::docker::{self as saved, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY, START_TIMEOUT};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -25,13 +25,14 @@ use crate::messages::{DRIVER, EndpointRequest, Interface};
 /// The prefix of interface names. Docker counts the names `eth0`, `eth1`, … itself.
 const IFNAME_PREFIX: &str = "cnm";
 
-/// The addresses, MAC and interface name from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
+/// The addresses and options from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
 /// repeat them.
 #[derive(Debug, Serialize, Deserialize)]
 struct Endpoint {
     addresses: Vec<IpAddr>,
     mac: String,
     ifname: Option<String>,
+    sysctls: Option<String>,
 }
 
 /// `CreateEndpoint`: saves the addresses of a container that will be connected.
@@ -46,6 +47,7 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
         addresses,
         mac: chosen.clone().unwrap_or_else(|| mac_address.clone()),
         ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
+        sysctls: request.options.get(SYSCTLS).and_then(Value::as_str).map(str::to_owned),
     };
     saved::write(&file(request), &json!(endpoint))?;
 
@@ -60,8 +62,14 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 /// Any failure. Then everything that was done is undone.
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let (network, netns) = (network(runtime, request)?, &request.sandbox_key);
-    let Endpoint { addresses, mac, ifname } = saved::read(&file(request))?
+    let Endpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
         .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
+
+    // Docker sets sysctls only for an interface that it moves into the container itself.
+    let network = match sysctls.filter(|sysctls| !sysctls.is_empty()) {
+        Some(sysctls) => with_sysctls(runtime, network, &sysctls)?,
+        None => network,
+    };
 
     // Between the release of the placeholder and ADD, no other container may get the address.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
@@ -82,6 +90,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
             (GATEWAY_ONLY.into(), json!(true)),
+            // Docker requests no IPv6 address for a container that has switched IPv6 off.
+            (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
         ]),
         ..Attachment::default()

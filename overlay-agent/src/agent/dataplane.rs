@@ -12,7 +12,7 @@ use crate::clock::STALE_TIME;
 use crate::cluster::Cluster;
 use crate::ingress::{self, Ingress};
 use crate::kernel::{OverlayTables, Update};
-use crate::names;
+use crate::names::{self, RoundTrips};
 use crate::networks::{EndpointChanges, LocalNetworks};
 use crate::notifications::Received;
 
@@ -22,6 +22,7 @@ pub(super) struct Dataplane {
     pub(super) ingress: Ingress,
     /// This host's networks, as the cluster knows them.
     pub(super) local: LocalNetworks,
+    pub(super) round_trips: RoundTrips,
     /// The changes that failed since everything was last compared, one sentence each.
     pub(super) failures: BTreeSet<String>,
     /// Whether the ingress rules are not written yet, because not all hosts have answered after the start.
@@ -31,7 +32,14 @@ pub(super) struct Dataplane {
 impl Dataplane {
     pub(super) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
         let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open(drained_path)?);
-        Ok(Self { kernel, ingress, local: LocalNetworks::new(), failures: BTreeSet::new(), is_ingress_deferred: false })
+        Ok(Self {
+            kernel,
+            ingress,
+            local: LocalNetworks::new(),
+            round_trips: RoundTrips::default(),
+            failures: BTreeSet::new(),
+            is_ingress_deferred: false,
+        })
     }
 
     /// Advertises what is new on this host. Also writes the containers of the other hosts, unless the notifications in
@@ -95,7 +103,8 @@ impl Dataplane {
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 
-        let named = names::write_remote(&networks, cluster.remote(), |vtep| self.kernel.keeps_stale_entries(vtep));
+        let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
+        let named = names::write_remote(&networks, cluster.remote(), &self.round_trips, keeps);
         self.note_failure(named);
         Ok(networks)
     }
@@ -104,8 +113,8 @@ impl Dataplane {
     /// long.
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
-        failures
-            .extend(names::change_remote(&self.local, changes, cluster.remote()).err().map(|error| error.to_string()));
+        let named = names::change_remote(&self.local, changes, cluster.remote(), &self.round_trips);
+        failures.extend(named.err().map(|error| error.to_string()));
         for failure in failures {
             warn!("{failure}; the agent tries it again within ten seconds");
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::LocalSource;
+use agent_protocol::{LocalSource, Request};
 use anyhow::Context;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -29,7 +29,7 @@ use crate::{own_address, port_test};
 
 /// How often everything is compared without a notification of a change.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the WireGuard device and its peers are compared with the cluster.
+/// How often the WireGuard device and its peers are compared with the cluster, and the names with the round-trip times.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -147,7 +147,7 @@ impl<'a> Agent<'a> {
 
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        Work::Nothing
+        if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
     }
 
     async fn on_poll_tick(&mut self) -> Work {

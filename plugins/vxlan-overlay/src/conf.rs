@@ -43,6 +43,8 @@ pub struct Overlay {
     claimed_gateway_mac: Option<Mac>,
     /// Ports of containers are published on every host.
     pub(crate) ingress: bool,
+    /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
+    pub(crate) ipv4_only: bool,
 }
 
 /// Checks that the other keys allow `ingress`. The last ones are whether the host is a gateway, and its subnets.
@@ -158,6 +160,7 @@ impl Overlay {
             subnets,
             claimed_gateway_mac,
             ingress,
+            ipv4_only: request.runtime_config()?.map_or(Ok(false), |node| node.flag("ipv4Only"))?,
         })
     }
 
@@ -180,6 +183,7 @@ impl Overlay {
             subnets: None,
             claimed_gateway_mac: None,
             ingress: request.conf().flag("ingress").unwrap_or_default(),
+            ipv4_only: false,
         }
     }
 

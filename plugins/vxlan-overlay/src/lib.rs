@@ -155,7 +155,7 @@ the VXLAN device are deleted with the last container.";
     }
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
-        let mut join = self.bridge.join(owner, sandbox, lease)?;
+        let mut join = self.join_bridge(owner, sandbox, lease)?;
         if self.peers.control_plane().is_some() {
             join.name.clone_from(&self.container_name);
             join.endpoint.push(Resource::BridgeEntries(BridgeEntries {
@@ -184,6 +184,20 @@ the VXLAN device are deleted with the last container.";
 }
 
 impl Overlay {
+    /// What the addresses add to the bridge and to the container.
+    ///
+    /// The host gets its IPv6 gateway also for a container without IPv6: all hosts must have the same subnets.
+    fn join_bridge(&self, owner: &Owner, sandbox: &str, mut lease: AddResult) -> Result<Join, Error> {
+        if !self.ipv4_only {
+            return self.bridge.join(owner, sandbox, lease);
+        }
+
+        let network = self.bridge.join(owner, sandbox, lease.clone())?.network;
+        lease.ips.retain(|ip| ip.address.addr().is_ipv4());
+        lease.routes.retain(|route| route.dst.addr().is_ipv4());
+        Ok(Join { network, ..self.bridge.join(owner, sandbox, lease)? })
+    }
+
     /// The forwarding database of the VXLAN device.
     ///
     /// If all hosts are gateways with the same MAC address, a static entry says that this MAC is on this host. An ARP

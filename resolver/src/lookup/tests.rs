@@ -59,6 +59,15 @@ fn the_container_on_this_host_is_first_and_no_address_is_repeated() {
 }
 
 #[test]
+fn nearer_hosts_are_first_and_those_within_2_ms_take_turns() {
+    let line = |(host, micros): (u8, u32)| format!("@192.0.2.{host}/cafe+{micros} 10.1.{host}.2  db\n");
+    let networks = [network("shop", &[(2, 80_000), (3, 11_900), (4, 10_000), (5, 12_500), (6, 0)].map(line).concat())];
+    let orders: std::collections::BTreeSet<String> = (0..100).map(|_| ask(&networks, "db", A)).collect();
+    let expected = ["10.1.6.2 10.1.3.2 10.1.4.2 10.1.5.2 10.1.2.2", "10.1.6.2 10.1.4.2 10.1.3.2 10.1.5.2 10.1.2.2"];
+    assert_eq!(Vec::from_iter(orders), expected);
+}
+
+#[test]
 fn a_name_without_such_records_has_an_empty_response() {
     assert_lookups(&[("db", AAAA, ""), ("web", MX, ""), ("web.shop", MX, ""), ("web.dns.podman", UNKNOWN, "")]);
 }

@@ -24,6 +24,8 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 const METRIC: &str = "4096";
 /// The capability of `dnsname` for containers in which Docker's own DNS server answers.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
+/// The capability of `vxlan-overlay` for containers that have switched IPv6 off.
+pub const IPV4_ONLY: &str = "ipv4Only";
 /// The key in the capabilities of an attachment with the ports that only Docker publishes. No plugin gets them, but
 /// `cnm graph` shows them.
 pub const DOCKERS_PORTS: &str = "dockerPortMappings";
@@ -99,6 +101,9 @@ impl DockerNetwork {
             plugins.retain(|plugin| plugin["type"] != "portmap" || plugin["ingress"] == true);
             // `portmap` is last, so that a container whose port is refused has its names.
             plugins.sort_by_key(|plugin| plugin["type"] == "portmap");
+            for plugin in plugins.iter_mut().filter(|plugin| plugin["type"] == "vxlan-overlay") {
+                plugin["capabilities"][IPV4_ONLY] = json!(true);
+            }
             for plugin in plugins.iter_mut().filter(|plugin| plugin["type"] == "dnsname") {
                 plugin["capabilities"][GATEWAY_ONLY] = json!(true);
             }

@@ -3,6 +3,7 @@
 mod agent;
 mod commands;
 mod containers;
+mod distance;
 mod firewalls;
 mod frr;
 mod healing;

@@ -10,20 +10,20 @@ use serde_json::json;
 use super::{Container, Fabric};
 
 /// The hosts of a test, on which containers are connected with the plugin `dnsname`.
-struct Hosts {
-    fabric: Fabric<Agents>,
+pub(super) struct Hosts {
+    pub(super) fabric: Fabric<Agents>,
     dns: Conf,
 }
 
 impl Hosts {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dns = Conf::new("dnsname", "overlay").with("domainName", "dns.podman");
         Self { fabric: Fabric::with_hosts(3), dns }
     }
 
     /// Connects a container with this name and alias.
     #[track_caller]
-    fn attach(&self, host: usize, name: &str, alias: &str) -> Container {
+    pub(super) fn attach(&self, host: usize, name: &str, alias: &str) -> Container {
         let container = self.fabric.attach(host, name);
         let conf = self.dns.clone().prev_result(&container.result);
         let conf = conf.with("runtimeConfig", json!({ "aliases": { "overlay": [alias] } }));

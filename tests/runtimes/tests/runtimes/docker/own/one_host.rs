@@ -10,7 +10,11 @@ use super::{CREATE, address, assert_finds, assert_reaches};
 use crate::{assert_answers, assert_no_answer};
 
 /// Commands that fail, and a part of the error, which is one line.
-const MISTAKES: [(&str, &str); 10] = [
+const MISTAKES: [(&str, &str); 11] = [
+    (
+        "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 0.0.0.0/24 shop",
+        "an overlay needs a subnet, the same on all hosts",
+    ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --ipv6 --subnet 10.7.0.0/16 shop",
         "--subnet 10.94.0.0/16 --subnet fd00:94::/64 --ipv6 NAME",

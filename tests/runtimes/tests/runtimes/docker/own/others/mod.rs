@@ -1,4 +1,5 @@
 //! Tests that take long: `make test` omits them.
 
+mod endpoint_options;
 mod ingress;
 mod restarts;
