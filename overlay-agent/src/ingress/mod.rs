@@ -27,10 +27,9 @@ use netfilter::{HeldPort, HostFirewall, IngressPorts};
 use crate::clock::STALE_TIME;
 use crate::kernel::OverlayTables;
 use crate::networks::{EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetworks};
-use crate::notifications::Notifications;
 use addresses::{Target, assign};
 use drained::{Drained, container_addresses};
-use notifications::watch_ports;
+use notifications::PortChanges;
 use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
@@ -41,7 +40,7 @@ pub(crate) struct Ingress {
     firewall: HostFirewall,
     started: Instant,
     /// Opened with the first network that has `ingress`, because the kernel reports each change of any rule.
-    notifications: Option<Notifications>,
+    notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
     /// The firewall's generation before `held` was read, and before `written` was compared. As long as it is the same,
@@ -82,7 +81,7 @@ impl Ingress {
     pub(crate) fn watch(&mut self) -> Result<(), KernelError> {
         if self.notifications.is_none() {
             let notifications =
-                watch_ports().map_err(|error| KernelError::io("receive changes of published ports", &error));
+                PortChanges::subscribe().map_err(|error| KernelError::io("receive changes of published ports", &error));
             self.notifications = Some(notifications?);
         }
         Ok(())
@@ -92,7 +91,7 @@ impl Ingress {
     /// Can be cancelled.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
         match &mut self.notifications {
-            Some(notifications) => notifications.changed().await.map(drop),
+            Some(notifications) => notifications.next().await,
             None => std::future::pending().await,
         }
     }

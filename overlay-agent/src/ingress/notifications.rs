@@ -1,13 +1,50 @@
 //! The kernel's notifications of changed published ports.
 
 use std::io;
+use std::time::Duration;
 
 use netfilter::{NFTABLES_GROUP, concerns_published_ports};
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use tokio::time::{Instant, timeout_at};
 
 use crate::notifications::Notifications;
 
-/// Subscribes to changes of published ports.
-pub(super) fn watch_ports() -> io::Result<Notifications> {
-    Notifications::subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP], concerns_published_ports)
+/// With more bytes of notifications, `portmap` probably changes a range of ports, in many transactions.
+const RANGE_BYTES: usize = 8192;
+/// After how long a pause it counts as finished, and how long it may take.
+const RANGE_PAUSE: Duration = Duration::from_millis(300);
+const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The subscription to changes of published ports.
+pub(super) struct PortChanges {
+    notifications: Notifications,
+    /// When the changes of a range have begun, and when the last one has arrived.
+    range: Option<(Instant, Instant)>,
+}
+
+impl PortChanges {
+    pub(super) fn subscribe() -> io::Result<Self> {
+        let notifications = Notifications::subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP], concerns_published_ports)?;
+        Ok(Self { notifications, range: None })
+    }
+
+    /// Waits until ports have changed. A range is one change: each part of it would make all hosts write all of its
+    /// ports again. Can be cancelled.
+    pub(super) async fn next(&mut self) -> io::Result<()> {
+        if self.range.is_none() {
+            let received = self.notifications.changed().await?;
+            if !received.lost && received.datagrams.iter().map(Vec::len).sum::<usize>() < RANGE_BYTES {
+                return Ok(());
+            }
+            self.range = Some((Instant::now(), Instant::now()));
+        }
+
+        while let Some((first, last)) = self.range {
+            self.range = match timeout_at(last + RANGE_PAUSE, self.notifications.changed()).await {
+                Ok(received) => received.map(|_| (first.elapsed() < RANGE_TIMEOUT).then(|| (first, Instant::now())))?,
+                Err(_) => None,
+            };
+        }
+        Ok(())
+    }
 }

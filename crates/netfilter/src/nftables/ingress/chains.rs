@@ -17,15 +17,17 @@ use model::{Family, Protocol};
 use crate::nftables::definition::{INET, set};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::port_maps::keep_loopback;
-use crate::wire::{
-    ANONYMOUS, DataType, Element, Expression, FIRST, Key, MAX_STEPS, Rule, Selector, Set, Step, Value, register,
-};
+use crate::wire::{ANONYMOUS, DataType, Element, Expression, FIRST, Key, Rule, Selector, Set, Step, Value, register};
 
 /// Protocol and port of the host -> port of the containers, for the ports that share a chain.
 pub(super) static TARGET_PORTS: Set =
     Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
 /// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
 const MAX_TARGETS: usize = 800;
+
+/// How many steps a transaction has, unless one chain needs more. Most are elements, which are short, and the kernel
+/// validates all jumps to the chains for each transaction.
+pub(super) const TRANSACTION_STEPS: usize = 512;
 
 /// The chain of one port, or of a range.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,7 +107,7 @@ impl PortChain<'_> {
             }
 
             // The numbers need to differ only within a transaction.
-            *sets = *sets % MAX_STEPS as u32 + 1;
+            *sets = *sets % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *sets);
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
 

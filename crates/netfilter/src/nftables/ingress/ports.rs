@@ -10,13 +10,13 @@ use model::errno::{EBUSY, EEXIST, ENOENT};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::nftables::definition::{INET, map};
-use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, port_chains, port_key};
+use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, TRANSACTION_STEPS, port_chains, port_key};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_PORTS};
 use crate::nftables::port_maps::{self, CONDITIONAL, maps};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::look_up;
-use crate::wire::{DataType, Element, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Verdict};
+use crate::wire::{DataType, Element, Key, Nft, Question, Rule, Selector, Set, Step, Verdict};
 
 /// Protocol and port -> the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
@@ -74,7 +74,7 @@ fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
 fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
     let mut steps = Vec::new();
     for change in changes {
-        if !steps.is_empty() && steps.len() + change.len() > MAX_STEPS {
+        if !steps.is_empty() && steps.len() + change.len() > TRANSACTION_STEPS {
             nft.commit(&std::mem::take(&mut steps))?;
         }
         steps.extend(change);

@@ -23,15 +23,31 @@ fn aliases(count: usize) -> Conf {
 }
 
 #[test]
-fn ten_thousand_ports_answer_on_another_host_and_hide_no_container() {
+fn more_ports_than_fit_into_a_message_answer_on_another_host_and_hide_no_container() {
+    assert_range_answers(11_499);
+}
+
+mod scale {
+    #[test]
+    fn ten_thousand_ports_answer_on_another_host_and_hide_no_container() {
+        super::assert_range_answers(19_999);
+    }
+}
+
+/// Publishes the ports from 10,000 to `last`, and connects another container afterwards.
+fn assert_range_answers(last: u16) {
     let mut fabric = Fabric::<Agents>::with_hosts(2);
     fabric.conf = fabric.conf.clone().with("ingress", true);
     let containers = fabric.attach_everywhere();
     let (media, entry) = (&containers[0], fabric.host(2));
-    fabric.host(1).add(&range(10_000..20_000).prev_result(&media.result), &media.sandbox).succeeds();
+    fabric.host(1).add(&range(10_000..last + 1).prev_result(&media.result), &media.sandbox).succeeds();
     let later = fabric.attach(1, "later");
 
-    for port in [10_000, 19_999] {
+    eventually("the other host knows the range", || match entry.try_cnm("overlay").text() {
+        text if text.contains(&format!("10000-{last}/udp")) => Ok(()),
+        text => Err(text),
+    });
+    for port in [10_000, last] {
         let _server = NamedServer::start(&media.sandbox, port - 5_000, "media");
         let target = SocketAddr::new(entry.address(Family::V4, 0), port);
         eventually(&format!("port {port} answers"), || match ask(fabric.cluster.outside(), target, true) {
@@ -40,7 +56,6 @@ fn ten_thousand_ports_answer_on_another_host_and_hide_no_container() {
         });
     }
     containers[1].sandbox.assert_reaches(later.ip);
-    assert!(entry.cnm("overlay").contains("10000-19999/udp"));
 
     let refused = fabric.host(1).add(&range(30_000..50_001).prev_result(&later.result), &later.sandbox).fails();
     refused.assert_contains(&["20001 ports", "at most 20000"]);
