@@ -91,7 +91,7 @@ impl Ingress {
     /// Can be cancelled.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
         match &mut self.notifications {
-            Some(notifications) => notifications.next().await,
+            Some(notifications) => notifications.next().await.inspect(|()| self.held_generation = None),
             None => std::future::pending().await,
         }
     }

@@ -23,7 +23,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Starts the agent on all hosts.
+    /// Starts the agent on all hosts, and waits until each answers.
     ///
     /// # Panics
     /// If the agent is not built.
@@ -34,6 +34,8 @@ impl Agents {
         for host in cluster.hosts() {
             agents.restart(host);
         }
+        // An ADD goes on without an agent, which then does not learn that the network has `ingress`.
+        cluster.hosts().for_each(|host| drop(agents.status(host)));
         agents
     }
 
