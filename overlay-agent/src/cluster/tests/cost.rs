@@ -62,8 +62,8 @@ fn write_names(lab: &mut Lab) -> Duration {
     let (changes, local) = (lab.agent(0).take_changes(), lab.hosts[0].local.clone());
     let (remote, start) = (lab.agent(0).remote(), Instant::now());
     match changes {
-        Changes::Endpoints(changes) => names::change_remote(&local, &changes, remote).unwrap(),
-        Changes::All => names::write_remote(&local, remote, |_| false).unwrap(),
+        Changes::Endpoints(changes) => names::change_remote(&local, &changes, remote, &Default::default()).unwrap(),
+        Changes::All => names::write_remote(&local, remote, &Default::default(), |_| false).unwrap(),
     }
     start.elapsed()
 }
