@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dns::{Directory, OK, UNKNOWN_REQUEST};
+use netfilter::GatewayRedirection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use system::daemon::watch_binary;
 use system::log;
@@ -55,6 +56,10 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 let sandboxes = sandboxes.borrow();
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
                 let is_downgrade = binary.version.starts_with(VERSION_WITHOUT_HANDOVER);
+                if is_downgrade {
+                    // That resolver listens on port 53 of the gateways.
+                    GatewayRedirection::delete().unwrap_or_else(log::warn);
+                }
                 return Err(binary.execute(if is_downgrade { &[] } else { &descriptors }));
             }
         };
@@ -79,7 +84,8 @@ async fn answer(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::R
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
         None if matches!(request.trim(), "ready" | "version") => None,
         None if request.trim() == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
-        Some(("check", tag)) => sandboxes.borrow().check(tag, peer).err(),
+        Some(("check", tag)) => sandboxes.borrow_mut().check(tag, peer).err(),
+        None if request.trim() == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
     // Closes the sockets of tasks that were ended. A namespace exists as long as it has a socket.

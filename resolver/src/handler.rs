@@ -58,7 +58,7 @@ pub(crate) struct Forwarding {
     attempts: Vec<Attempt>,
     /// The name exists, whatever they say.
     name_exists: bool,
-    _permit: Permit,
+    _permit: Option<Permit>,
 }
 
 impl Handler {
@@ -79,9 +79,26 @@ impl Handler {
         *self.network_names.borrow_mut() = names;
     }
 
-    /// Counts a new TCP connection. `None` if its container has too many.
+    /// Counts a new TCP connection. `None` if its container has too many, or if it gets no responses here.
     pub(crate) fn admit_connection(&self, peer: SocketAddr) -> Option<Permit> {
+        self.networks_of(peer)?;
         self.connections.acquire(self.client(peer))
+    }
+
+    /// The networks whose names a client may ask for. `None` if it gets no responses: a gateway answers only the
+    /// containers of its networks, and the host.
+    fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<Network>>> {
+        let mut networks = self.networks.get_all(&self.network_names.borrow());
+        if self.place == Place::Sandbox {
+            return Some(networks);
+        }
+        let is_member = |network: &Rc<Network>| network.has_container_at(peer.ip());
+        if networks.iter().any(is_member) {
+            networks.retain(is_member);
+            return Some(networks);
+        }
+        let is_gateway = networks.iter().any(|network| network.servers.contains(&peer.ip()));
+        (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
     fn client(&self, peer: SocketAddr) -> Client {
@@ -96,6 +113,7 @@ impl Handler {
         peer: SocketAddr,
         listening: &Weak<UdpSocket>,
     ) -> Reply {
+        let Some(networks) = self.networks_of(peer) else { return Reply::Nothing };
         let query = match Query::parse(message, transport) {
             Ok(query) => query,
             Err(Invalid::NoQuery) => return Reply::Nothing,
@@ -103,10 +121,9 @@ impl Handler {
         };
         // A forwarded query that has come back must not go round, and must not find the names of another network.
         if self.upstream.has_sent(&query, peer) {
-            return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
+            return self.reply_to_own_query(query, &networks);
         }
 
-        let networks = self.networks.get_all(&self.network_names.borrow());
         let name_exists = match look_up(&query, &networks) {
             Lookup::Response(response) => return Reply::Response(response),
             Lookup::OtherRecords => true,
@@ -119,15 +136,37 @@ impl Handler {
             return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
         }
         match self.forwarded.acquire(self.client(peer)) {
-            Some(permit) => Reply::Forward(Forwarding { query, attempts, name_exists, _permit: permit }),
+            Some(permit) => Reply::Forward(Forwarding { query, attempts, name_exists, _permit: Some(permit) }),
             None => Reply::Response(query.response(Rcode::SERVFAIL, &[])),
         }
+    }
+
+    /// Handles a query that this process has forwarded to itself.
+    ///
+    /// Many configurations name the gateway as their DNS server, although no server of the host listens there. Then the
+    /// host's upstream servers are asked, except those that may be a gateway again.
+    fn reply_to_own_query(&self, query: Query, networks: &[Rc<Network>]) -> Reply {
+        let is_named = |network: &Rc<Network>| !network.internal && network.forwards_only_to_gateways();
+        if self.place == Place::Sandbox || !networks.iter().any(is_named) {
+            return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
+        }
+
+        let mut servers = self.upstream.host_servers();
+        servers.retain(|server| server.ip().is_loopback() || linux::is_own_address(server.ip()) != Ok(true));
+        let query = Rc::new(query);
+        let attempts = servers.into_iter().enumerate().map(|(rank, server)| Attempt {
+            rank,
+            exchange: self.upstream.exchange(&query, server, Origin::Host),
+            health: self.upstream.health.get(server),
+        });
+        // The first query is counted for its container.
+        Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
     /// Chooses the upstream servers: those of the first network that has some, or those of the host.
     ///
     /// The host asks nothing for a container that is only in internal networks. Their own servers are asked from the
-    /// sandbox, which reaches no more than the container does.
+    /// sandbox, which reaches no more than the container does. The exception is a server at the network's gateway.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<Network>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_confined = networks.iter().all(|network| network.internal);
         let with_servers =
@@ -142,7 +181,8 @@ impl Handler {
             let attempt =
                 |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
             // A macvlan container cannot reach its host, and queries to a gateway are redirected in the sandbox.
-            let is_host = || !is_confined && linux::is_own_address(server.ip()) == Ok(true);
+            let is_gateway = with_servers.is_some_and(|network| network.servers.contains(&server.ip()));
+            let is_host = || is_gateway || !is_confined && linux::is_own_address(server.ip()) == Ok(true);
             if with_servers.is_some() && self.place == Place::Sandbox && !is_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening.clone()), Rc::clone(&health)));
@@ -150,7 +190,7 @@ impl Handler {
                 if !is_confined && !health.is_reachable.get() {
                     fallbacks.push(attempt(Origin::HostInstead(health), self.upstream.health.get(server)));
                 }
-            } else if !is_confined {
+            } else if !is_confined || is_gateway {
                 attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
             }
         }

@@ -6,7 +6,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `control` | the requests of plugins; ends the process when no container is left |
-//! | `sandboxes` | opens and closes the sockets |
+//! | `sandboxes` | opens and closes the sockets in the sandboxes |
+//! | `redirection` | which addresses of a sandbox lead to them |
+//! | `gateways` | the sockets at the host's addresses in the networks |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
 //! | `limit` | counts what each client uses |
@@ -25,6 +27,7 @@ mod control;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod gateways;
 mod handler;
 mod limit;
 mod listener;
@@ -33,6 +36,7 @@ mod message;
 mod network;
 mod networks;
 mod privileges;
+mod redirection;
 mod sandboxes;
 mod upgrade;
 mod upstream;

@@ -16,6 +16,9 @@ use crate::handler::{Handler, Reply};
 use crate::message::Transport;
 use crate::upgrade::Inherited;
 
+/// The port to which queries are redirected, so that another DNS server can use port 53 of all addresses. No program
+/// uses this one: IANA has reserved it.
+pub(crate) const REDIRECTED_PORT: u16 = 253;
 /// The longest query that is received by UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a question.

@@ -26,8 +26,8 @@ pub(crate) struct Network {
     pub(crate) forward: Vec<IpAddr>,
     /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
     names: HashMap<String, Vec<Address>>,
-    /// The first name of each container that has an address, sorted.
-    reverse: HashMap<IpAddr, Vec<(Location, String)>>,
+    /// The containers that have an address, each with its first name, sorted.
+    reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
 }
 
 /// An address of a container.
@@ -87,14 +87,21 @@ impl Network {
             for name in &container.names {
                 change.apply(&mut self.names, name.to_ascii_lowercase(), Address { location, ip });
             }
-            if let Some(name) = &reverse_name {
-                change.apply(&mut self.reverse, ip, (location, name.clone()));
-            }
+            change.apply(&mut self.reverse, ip, (location, reverse_name.clone()));
         }
     }
 
     /// The addresses of a name, which may end with that of the network. `None` if no container has it.
+    ///
+    /// Docker answers alone for a name that it knows on its own host. It does not know `tasks.NAME`, by which Swarm
+    /// lists the containers of all hosts.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
+        // Names below an alias like `example.com` belong to somebody else.
+        let service = || name.strip_prefix("tasks.").filter(|service| !self.is_public_alias(service));
+        self.resolve_container(name).or_else(|| self.resolve_container(service()?))
+    }
+
+    fn resolve_container(&self, name: &str) -> Option<&[Address]> {
         let short = || name.strip_suffix(&self.name)?.strip_suffix('.');
         self.names.get(name).or_else(|| self.names.get(short()?)).map(Vec::as_slice)
     }
@@ -106,7 +113,23 @@ impl Network {
 
     /// The name of a container, with that of the network.
     pub(crate) fn name_of(&self, address: IpAddr) -> Option<&str> {
-        Some(&self.reverse.get(&address)?.first()?.1)
+        self.reverse.get(&address)?.first()?.1.as_deref()
+    }
+
+    /// Whether a container on any host has an address.
+    pub(crate) fn has_container_at(&self, address: IpAddr) -> bool {
+        self.reverse.contains_key(&address)
+    }
+
+    /// The addresses of the containers on this host.
+    pub(crate) fn local_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let is_local = |containers: &[(Location, _)]| matches!(containers, [(Location::ThisHost, _), ..]);
+        self.reverse.iter().filter(move |(_, containers)| is_local(containers)).map(|(address, _)| *address)
+    }
+
+    /// Whether all upstream servers of the network are its own gateways.
+    pub(crate) fn forwards_only_to_gateways(&self) -> bool {
+        !self.forward.is_empty() && self.forward.iter().all(|server| self.servers.contains(server))
     }
 
     /// Whether a name is below the network's domain. No other server knows such names.

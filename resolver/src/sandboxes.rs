@@ -1,31 +1,21 @@
-//! The sockets in the sandboxes, and those on the host's addresses in the networks.
+//! Opens and closes the sockets in the sandboxes, as the files of their attachments say.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::rc::Rc;
 
 use dns::{Directory, SandboxFile};
-use linux::{Linux, Sandbox};
-use model::{Change, Kernel, LinkName, Netns};
-use netfilter::DnsRedirection;
 
+use crate::gateways::Gateways;
 use crate::handler::{Handler, Place};
 use crate::listener::{Listener, Sockets};
 use crate::networks::Networks;
+use crate::redirection::{RESOLVER, Redirection, has_other_resolver, in_sandbox};
 use crate::upgrade::Inherited;
 use crate::upstream::Upstream;
-
-/// Where containers ask.
-const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The port of DNS.
-const DNS_PORT: u16 = 53;
-/// The port of the sockets in a sandbox. A DNS server in the container can use port 53 of all addresses, and no program
-/// uses this one: IANA has reserved it.
-const PORT: u16 = 253;
 
 /// How often a sandbox without a process is seen until it is closed. A runtime may need some time between creating the
 /// network namespace and starting the container.
@@ -40,8 +30,7 @@ pub(crate) struct Sandboxes {
     attachments: HashMap<String, SandboxFile>,
     /// By the inode of the network namespace.
     open: HashMap<u64, OpenSandbox>,
-    /// Containers that 1d1cf5d has connected ask there, and those with a loopback device of their own.
-    gateways: HashMap<IpAddr, Listener>,
+    gateways: Gateways,
     /// The sockets of the previous resolver, until all sandboxes were opened.
     inherited: Inherited,
 }
@@ -55,30 +44,26 @@ struct OpenSandbox {
     abandoned: u32,
     /// Answers the queries of all its sockets.
     handler: Rc<Handler>,
-    /// The sockets. None if another program answers there.
+    /// The sockets. None if another program answers there, and the kernel cannot redirect queries.
     listeners: Vec<Listener>,
-    /// The redirected addresses. `None` if the kernel cannot redirect them.
-    redirected: Option<BTreeSet<IpAddr>>,
+    /// Which queries it answers.
+    redirection: Redirection,
+    /// Whether the kernel redirects them. Otherwise the sockets have port 53.
+    is_redirected: bool,
 }
 
 impl Sandboxes {
     pub(crate) fn new(directory: Directory, inherited: Inherited) -> Self {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
-        Self {
-            directory,
-            networks,
-            upstream: Rc::default(),
-            attachments: HashMap::new(),
-            open: HashMap::new(),
-            gateways: HashMap::new(),
-            inherited,
-        }
+        let upstream = Rc::default();
+        let gateways = Gateways::new(&networks, &upstream);
+        Self { directory, networks, upstream, attachments: HashMap::new(), open: HashMap::new(), gateways, inherited }
     }
 
     /// The sockets at which queries arrive.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let in_sandboxes = self.open.values().flat_map(|sandbox| &sandbox.listeners);
-        in_sandboxes.chain(self.gateways.values()).flat_map(Listener::descriptors)
+        in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
     }
 
     /// Whether no container is left.
@@ -114,7 +99,8 @@ impl Sandboxes {
     fn update_attachment(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let known = self.attachments.remove(tag);
-        if let Some(known) = known.filter(|known| Some(known) != file.as_ref()) {
+        // If only the file has changed, the sockets stay: their ports would not be free at once.
+        if let Some(known) = known.filter(|known| file.as_ref().is_none_or(|file| !file.has_same_netns(known))) {
             self.update_sandbox(&known, peer)?;
         }
         let Some(file) = file else { return Ok(()) };
@@ -144,68 +130,71 @@ impl Sandboxes {
             self.attachments.values().filter(is_same).map(|attachment| attachment.network.clone()).collect();
         networks.sort();
         networks.dedup();
-        let servers: BTreeSet<IpAddr> =
-            self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect();
         if networks.is_empty() {
             // The sandbox goes on without networks, or is deleted now.
-            let closed = self.open.remove(&file.inode).filter(|closed| closed.redirected.is_some());
-            return match closed.and_then(|_| find(file, peer)) {
-                Some(path) => redirect(&path, &BTreeSet::new()),
+            let closed = self.open.remove(&file.inode).filter(|closed| closed.is_redirected);
+            return match closed.and_then(|closed| Some((find(file, peer)?, closed.redirection))) {
+                Some((path, redirection)) => redirection.remove(&path),
                 None => Ok(()),
             };
         }
+
         let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
-        let redirected: BTreeSet<IpAddr> = std::iter::once(IpAddr::V4(RESOLVER)).chain(servers).collect();
+        let redirection = Redirection {
+            is_beside_other_resolver: self.is_beside_other_resolver(file, &path)?,
+            gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
+        };
         // Without sockets, it is opened again: the other DNS server may have ended.
         if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
             open.handler.set_networks(networks);
-            let Some(known) = &mut open.redirected else { return Ok(()) };
             // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
-            redirect(&path, &redirected)?;
-            *known = redirected;
+            if open.is_redirected {
+                redirection.replace(&open.redirection, &path)?;
+            }
+            open.redirection = redirection;
             return Ok(());
         }
         let handler = Handler::new(Place::Sandbox, networks, &self.networks, &self.upstream);
-        let open = OpenSandbox::open(file, &path, redirected, handler, &mut self.inherited)?;
+        let open = OpenSandbox::open(file, &path, redirection, handler, &mut self.inherited)?;
         self.open.insert(file.inode, open);
         Ok(())
     }
 
-    /// Listens on the host's addresses in the networks, if that is possible. Another DNS server may have the port.
-    fn update_gateways(&mut self) {
-        let names = self.directory.list_networks().unwrap_or_default();
-        let mut networks: HashMap<IpAddr, Vec<String>> = HashMap::new();
-        for name in names {
-            for server in self.networks.get(&name).iter().flat_map(|network| network.servers.iter().copied()) {
-                networks.entry(server).or_default().push(name.clone());
-            }
+    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. Docker's may start after the plugins.
+    fn is_beside_other_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
+        if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
+            return Ok(true);
         }
-        self.gateways.retain(|address, _| networks.contains_key(address));
-        for (address, names) in networks {
-            if let Some(listener) = self.gateways.get(&address) {
-                listener.set_networks(names);
-            } else if let Ok(sockets) = Sockets::bind(SocketAddr::new(address, DNS_PORT), &mut self.inherited)
-                && let Ok(listener) =
-                    sockets.listen(Handler::new(Place::Gateway, names, &self.networks, &self.upstream))
-            {
-                self.gateways.insert(address, listener);
-            }
+        if self.open.get(&file.inode).is_some_and(|open| !open.redirection.is_beside_other_resolver) {
+            return Ok(false);
         }
+        in_sandbox(path, || has_other_resolver(&self.inherited))
     }
 
-    /// Whether questions from the sandbox of an attachment are answered.
-    pub(crate) fn check(&self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+    fn update_gateways(&mut self) {
+        self.gateways.update(&self.directory.list_networks().unwrap_or_default(), &mut self.inherited);
+    }
+
+    /// Whether queries from the sandbox of an attachment are answered, and those to the gateways.
+    pub(crate) fn check(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+        self.check_gateways()?;
         let file = self.attachments.get(tag).ok_or("the resolver does not know the container")?;
         let open = self.open.get(&file.inode);
         let open = open.ok_or_else(|| format!("the resolver has no socket in {}", file.path))?;
         let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
-        if open.listeners.is_empty() && !in_sandbox(&path, has_other_resolver)? {
+        if open.redirection.is_beside_other_resolver && !self.is_beside_other_resolver(file, &path)? {
             return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
         }
 
-        let Some(redirected) = &open.redirected else { return Ok(()) };
-        let complete = in_sandbox(&path, || DnsRedirection::exists(redirected))?.map_err(|error| error.to_string())?;
-        if complete { Ok(()) } else { Err(format!("the firewall rule for DNS questions is missing in {}", file.path)) }
+        if open.is_redirected && !open.redirection.exists(&path)? {
+            return Err(format!("the firewall rule for DNS questions is missing in {}", file.path));
+        }
+        Ok(())
+    }
+
+    /// Whether queries to the gateways are answered.
+    pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
+        self.gateways.check()
     }
 
     /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as
@@ -229,24 +218,16 @@ impl OpenSandbox {
     fn open(
         file: &SandboxFile,
         path: &str,
-        addresses: BTreeSet<IpAddr>,
+        redirection: Redirection,
         handler: Rc<Handler>,
         inherited: &mut Inherited,
     ) -> Result<Self, String> {
-        let mut open_sockets = || in_sandbox(path, || open_sockets(&addresses, inherited));
-        let mut opened = open_sockets()?;
-        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
-            bring_up_loopback(path)?;
-            opened = open_sockets()?;
-        }
-        let failed = |error| format!("cannot listen on {RESOLVER} in {}: {error}", file.path);
-        let (sockets, is_redirected) = opened.map_err(failed)?;
-        let redirected = is_redirected.then_some(addresses);
+        let (sockets, is_redirected) = redirection.open_sockets(path, inherited)?;
         let listen = |sockets: Sockets| sockets.listen(Rc::clone(&handler));
         let listeners = sockets.into_iter().map(listen).collect::<io::Result<_>>();
         let listeners = listeners.map_err(|error| format!("cannot use the sockets in {}: {error}", file.path))?;
         let (file, is_visible) = (file.clone(), file.is_at(&file.path));
-        Ok(Self { file, is_visible, abandoned: 0, handler, listeners, redirected })
+        Ok(Self { file, is_visible, abandoned: 0, handler, listeners, redirection, is_redirected })
     }
 }
 
@@ -263,58 +244,4 @@ fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     // A later namespace can have the same inode, and even the same path.
     let cookie = in_sandbox(&path, || linux::netns_cookie(UnixDatagram::unbound().ok()?.as_fd()));
     (!file.has_other_cookie(cookie.unwrap_or_default())).then_some(path)
-}
-
-/// Opens the sockets in the network namespace of this thread. Also returns whether questions to `addresses` are
-/// redirected to them.
-fn open_sockets(addresses: &BTreeSet<IpAddr>, inherited: &mut Inherited) -> io::Result<(Vec<Sockets>, bool)> {
-    let has_inherited = inherited.has_socket_at(RESOLVER.into());
-    if !has_inherited && has_other_resolver() {
-        return Ok((Vec::new(), false));
-    }
-
-    let mut sockets = vec![Sockets::bind((RESOLVER, PORT).into(), inherited)?];
-    // Without IPv6, no query arrives there.
-    sockets.extend(Sockets::bind((Ipv6Addr::LOCALHOST, PORT).into(), inherited));
-    if DnsRedirection::set(addresses, PORT).is_ok() {
-        return Ok((sockets, true));
-    }
-    // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all addresses.
-    Ok((vec![Sockets::bind((RESOLVER, DNS_PORT).into(), inherited)?], false))
-}
-
-/// Brings up `lo` in a sandbox. Container runtimes do it, but `ip netns add` does not.
-fn bring_up_loopback(path: &str) -> Result<(), String> {
-    let sandbox = Sandbox::open(path, false).map_err(|error| format!("cannot open {path}: {error}"))?;
-    let mut kernel = Linux::open(Some(sandbox)).map_err(|error| error.to_string())?;
-    let answers = kernel.apply(Netns::Sandbox, &[Change::Up(LinkName::Name("lo".into()), true)]);
-    answers.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())
-}
-
-/// Runs `work` in the network namespace of a sandbox.
-fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, String> {
-    let sandbox = Sandbox::open(path, false).map_err(|error| format!("cannot open {path}: {error}"))?;
-    sandbox.run(work).map_err(|error| error.to_string())
-}
-
-/// Redirects the questions to exactly these addresses in a sandbox.
-fn redirect(path: &str, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
-    let changed = in_sandbox(path, || DnsRedirection::set(addresses, PORT))?;
-    let socket = changed.map_err(|error| error.to_string())?;
-    // After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for
-    // that.
-    std::thread::spawn(move || drop(socket));
-    Ok(())
-}
-
-/// Whether another DNS server listens on 127.0.0.11 in this network namespace, as Docker's does: a socket has this
-/// address and no peer. Where queries are redirected to this resolver, such a socket is that of a client.
-fn has_other_resolver() -> bool {
-    let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
-    let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
-    let has_socket = sockets.lines().any(|line| {
-        let mut columns = line.split_whitespace().skip(1);
-        columns.next().is_some_and(|local| local.starts_with(&address)) && columns.next() == Some("00000000:0000")
-    });
-    has_socket && !DnsRedirection::exists(&BTreeSet::new()).unwrap_or_default()
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Shutdown, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
@@ -57,9 +57,8 @@ impl Inherited {
     }
 
     /// Whether a socket has this address in the network namespace of the calling thread.
-    pub(crate) fn has_socket_at(&self, address: IpAddr) -> bool {
-        let netns = self.current_netns();
-        self.udp.keys().any(|(inode, local)| Some(*inode) == netns && local.ip() == address)
+    pub(crate) fn has_socket_at(&self, address: SocketAddr) -> bool {
+        self.current_netns().is_some_and(|netns| self.udp.contains_key(&(netns, address)))
     }
 
     /// Takes the sockets with this address in the network namespace of the calling thread.

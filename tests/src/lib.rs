@@ -29,6 +29,7 @@ pub mod connectivity;
 pub mod daemons;
 pub mod del_tests;
 mod dns;
+pub mod dns_messages;
 mod features;
 mod firewall;
 mod firewalld;

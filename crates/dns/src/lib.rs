@@ -18,6 +18,7 @@ mod upgrade;
 use std::net::{IpAddr, Ipv4Addr};
 
 use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
+use netfilter::GatewayRedirection;
 
 pub use directory::Directory;
 use directory::{Network, file_name};
@@ -50,10 +51,10 @@ impl DnsServer for HostDns {
         directory.write(name, &Network { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
         let tag = entry.owner.tag().to_string();
-        if let Some(path) = self.sandbox.as_ref().filter(|_| !entry.gateway_only) {
+        if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-            directory.write_sandbox(&tag, &sandbox)?;
+            directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
     }
@@ -71,9 +72,11 @@ impl DnsServer for HostDns {
             )));
         }
         let tag = owner.tag().to_string();
-        let answer = resolver::ask(&directory, &format!("check {tag}"))?;
-        // A container that 1d1cf5d has connected asks aardvark-dns until REPAIR.
-        if directory.read_sandbox(&tag)?.is_none() && (answer.is_some() || upgrade::is_aardvark_running(&directory)?) {
+        // Containers of 1d1cf5d, and Docker's containers of 22bfaad, ask only at the gateway.
+        let has_sockets = directory.read_sandbox(&tag)?.is_some();
+        let answer = resolver::ask(&directory, &if has_sockets { format!("check {tag}") } else { "check".into() })?;
+        let is_of_22bfaad = answer.as_ref().is_some_and(|answer| answer.starts_with(UNKNOWN_REQUEST));
+        if !has_sockets && (is_of_22bfaad || upgrade::is_aardvark_running(&directory)?) {
             return Ok(None);
         }
         let not_running = || format!("{PROGRAM} is not running; `cnm repair` starts it");
@@ -117,6 +120,25 @@ pub fn follow_lease(
         new.file.forward = new_servers.to_vec();
     }
     if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
+}
+
+/// Moves the resolver's sockets for a container of Docker to the network namespace at `path`. Does nothing if they are
+/// there, or if the attachment has no names.
+///
+/// # Errors
+/// If the namespace does not exist, or the resolver fails.
+pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
+    let (directory, tag) = (Directory::lock()?, owner.tag().to_string());
+    if directory.read_sandbox(&tag)?.is_some_and(|sandbox| sandbox.path == path)
+        || !directory.read(&owner.network)?.is_some_and(|network| network.file.has_attachment(owner))
+    {
+        return Ok(());
+    }
+
+    let sandbox = SandboxFile::new(path, None, file_name(&owner.network));
+    let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
+    directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: true, ..sandbox })?;
+    resolver::update(&directory, &tag)
 }
 
 /// The host's addresses in its networks, where the resolver also listens.
@@ -163,7 +185,8 @@ fn remove_entries(
         }
     }
 
-    if directory.list_networks()?.is_empty() {
+    let is_last = directory.list_networks()?.is_empty();
+    if is_last {
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
     } else {
@@ -173,5 +196,10 @@ fn remove_entries(
         // An earlier DEL may have been killed before its request.
         requests.push("update".to_owned());
     }
-    requests.iter().try_for_each(|request| resolver::ask(&directory, request).map(drop))
+    let mut is_running = false;
+    for request in &requests {
+        is_running |= resolver::ask(&directory, request)?.is_some();
+    }
+    // A killed resolver has left its rules.
+    if is_last && !is_running { GatewayRedirection::delete() } else { Ok(()) }
 }

@@ -159,6 +159,12 @@ impl NetworkFile {
             && self.local.contains(&local_line(entry))
     }
 
+    /// Whether an attachment has an entry.
+    pub(crate) fn has_attachment(&self, owner: &Owner) -> bool {
+        let tag = owner.tag().endpoint;
+        self.local.iter().any(|line| tag_of(line) == tag)
+    }
+
     /// Removes the entry of an attachment. `addresses` are those that it had, if they are known.
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
         let tag = owner.tag().endpoint;

@@ -4,7 +4,8 @@
 //! - `update TAG`: open or close the sockets in the sandbox of an attachment, as its file says. Without a tag, in all
 //!   sandboxes. If no container is left, the resolver ends.
 //! - `add TAG`: like `update TAG`. The resolver of 22bfaad does not know it, and is replaced then.
-//! - `check TAG`: are the sockets open, and do queries reach them?
+//! - `check TAG`: are the sockets open, and do queries reach them? Without a tag, only those at the gateways. The
+//!   resolver of 22bfaad needs the tag.
 //! - `ready`: answered when the sockets in all sandboxes are open.
 //! - `version`: like `ready`. The resolver of 22bfaad does not know it.
 

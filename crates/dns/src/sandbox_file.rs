@@ -1,5 +1,5 @@
-//! The file of an attachment whose sandbox asks the resolver: `INODE NETWORK PATH`, and a second line `cookie
-//! NUMBER`.
+//! The file of an attachment whose sandbox asks the resolver: `INODE NETWORK PATH`, and the optional lines
+//! `cookie NUMBER` and `own-resolver`.
 
 use std::fmt;
 use std::fs;
@@ -8,6 +8,8 @@ use std::os::unix::fs::MetadataExt;
 
 /// What stands between the path and the cookie.
 const COOKIE: &str = "\ncookie ";
+/// The last line if the runtime has its own resolver.
+const OWN_RESOLVER: &str = "\nown-resolver";
 
 /// The sandbox of an attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,20 +23,23 @@ pub struct SandboxFile {
     pub cookie: Option<u64>,
     /// The file name of the network.
     pub network: String,
+    /// The runtime answers at 127.0.0.11 itself, like Docker.
+    pub has_own_resolver: bool,
 }
 
 impl SandboxFile {
     pub(crate) fn new(path: &str, cookie: Option<u64>, network: String) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), inode: fs::metadata(path)?.ino(), cookie, network })
+        Ok(Self { path: path.to_owned(), inode: fs::metadata(path)?.ino(), cookie, network, has_own_resolver: false })
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim_end_matches('\n');
+        let (text, has_own_resolver) = text.strip_suffix(OWN_RESOLVER).map_or((text, false), |text| (text, true));
         let (text, cookie) =
             text.rsplit_once(COOKIE).map_or((text, None), |(line, number)| (line, number.parse().ok()));
         let mut fields = text.splitn(3, ' ');
         let (inode, network, path) = (fields.next()?.parse().ok()?, fields.next()?, fields.next()?);
-        Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned() })
+        Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
     }
 
     /// Whether two attachments have the same network namespace. Without cookies, the inode does not prove it, because
@@ -64,7 +69,8 @@ impl SandboxFile {
 impl fmt::Display for SandboxFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cookie = self.cookie.map(|cookie| format!("{COOKIE}{cookie}")).unwrap_or_default();
-        writeln!(f, "{} {} {}{cookie}", self.inode, self.network, self.path)
+        let own_resolver = if self.has_own_resolver { OWN_RESOLVER } else { "" };
+        writeln!(f, "{} {} {}{cookie}{own_resolver}", self.inode, self.network, self.path)
     }
 }
 
@@ -78,6 +84,8 @@ mod tests {
         assert!(file.is_at("/dev/null"));
         assert_eq!(SandboxFile::parse(&file.to_string()), Some(file.clone()));
         assert!(!file.is_at("/dev/zero") && !file.is_at("/nonexistent"));
+        let of_docker = SandboxFile { has_own_resolver: true, ..file };
+        assert_eq!(SandboxFile::parse(&of_docker.to_string()), Some(of_docker));
         let path = "/run/netns/my sandbox";
         assert_eq!(SandboxFile::parse(&format!("7 web {path}\n")).unwrap().path, path);
         assert_eq!(SandboxFile::parse("7 web"), None);

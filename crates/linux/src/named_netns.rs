@@ -2,11 +2,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::statfs;
 use system::file::file_names;
@@ -90,6 +93,22 @@ pub fn list() -> io::Result<Vec<(String, bool)>> {
 #[must_use]
 pub fn is_namespace(path: &Path) -> bool {
     statfs(path).is_ok_and(|file_system| file_system.filesystem_type() == NSFS_MAGIC)
+}
+
+/// Waits until another program has mounted a namespace at `path`. Returns `false` after the timeout.
+///
+/// # Errors
+/// If the mounts cannot be watched.
+pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
+    let (mounts, start) = (File::open("/proc/self/mountinfo")?, Instant::now());
+    while !is_namespace(path) {
+        let left = PollTimeout::try_from(timeout.saturating_sub(start.elapsed())).unwrap_or(PollTimeout::MAX);
+        // The kernel reports each change of the mounts once, as an exceptional condition.
+        if poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], left)? == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Creates [`DIRECTORY`] and makes it a shared mount, so that unmounting a name also unmounts it in the mount

@@ -28,7 +28,7 @@ pub struct DnsEntry {
     /// The network is internal, so the host must not forward queries of its containers. A container could send data to
     /// the outside with them.
     pub internal: bool,
-    /// The container runtime answers in the sandbox itself, and asks only `servers`.
+    /// The container runtime answers at 127.0.0.11 itself, and forwards to `servers` or to 169.254.53.53.
     pub gateway_only: bool,
 }
 

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
+use crate::gateway_dns;
 use crate::nftables::definition::INET;
 use crate::nftables::other_tables::FIREWALLD;
 use crate::notifications::NFTABLES_GROUP;
@@ -92,10 +93,11 @@ impl AsFd for FirewallMonitor {
 }
 
 fn damage_of(notification: &Notification, message: &Message<'_>) -> Option<FirewallDamage> {
-    let is_own = notification.table == INET.name;
+    let is_own = [INET.name, gateway_dns::TABLE.name].contains(&notification.table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match notification.event {
-        Event::TableDeleted if is_own => Some(FirewallDamage::TableDeleted),
+        Event::TableDeleted if notification.table == INET.name => Some(FirewallDamage::TableDeleted),
+        Event::TableDeleted if is_own => Some(FirewallDamage::RulesDeleted),
         Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted | Event::ElementsDeleted { .. } if is_own => {
             Some(FirewallDamage::RulesDeleted)
         }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use cni::{Code, Error};
 use libcni::cache::{Attachment, Object};
@@ -13,12 +14,15 @@ use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
 use linux::named_netns;
-use model::{Kernel, LinkName, Netns};
+use model::{Kernel, LinkName, Netns, Owner};
 use networks::attach::Connector;
+use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 
 /// The number that Docker appends to the prefix of an interface's name, because no other interface has the prefix.
 const NUMBER: char = '0';
+/// How often to look whether an endpoint that waits for its namespace still exists.
+const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The first name that no other endpoint has in the same namespace. Docker chooses the number at the end, so the
 /// prefixes must differ.
@@ -63,6 +67,28 @@ pub(crate) fn connect(
     });
     connected.and(remove_temporary(container_id))?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
+}
+
+/// Waits until Docker has created the namespace of a container that `Join` has connected, and opens the resolver's
+/// sockets there.
+///
+/// `container::describe` would do that only when the container runs, and its first queries would fail. Now Docker has
+/// still to configure the namespace, which takes much longer.
+///
+/// # Errors
+/// If the resolver fails.
+pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
+    let Attachment { network, container_id, ifname, netns, .. } = attachment;
+    let start = Instant::now();
+    // If the container cannot be started, Docker deletes the endpoint.
+    while start.elapsed() < START_TIMEOUT && runtime.cache.read_again(attachment).is_some() {
+        let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL)
+            .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot wait for {netns}: {error}")))?;
+        if is_created {
+            return Ok(dns::move_sandbox(&Owner::new(network, container_id, ifname), netns)?);
+        }
+    }
+    Ok(())
 }
 
 /// Replaces the path of a network namespace in a result.

@@ -19,9 +19,9 @@ use networks::store::{self, docker::DOCKERS_PORTS};
 use serde_json::{Value, json};
 
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
-use crate::clean_up::{disconnect_forgotten, is_endpoint};
-use crate::endpoint;
+use crate::clean_up::{disconnect_forgotten, find_saved, is_endpoint};
 use crate::messages::EndpointRequest;
+use crate::{before_27, endpoint};
 
 /// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its
 /// names. With `ingress`, this also publishes its ports on all hosts.
@@ -29,8 +29,11 @@ use crate::messages::EndpointRequest;
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn describe_joined(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
+    let Some(joined) = find_saved(runtime, &request.id)? else { return Ok(()) };
+    let moved = before_27::move_dns_sockets(runtime, &joined);
+
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
-    follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT)
+    follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
 /// Which containers [`catch_up`] describes.

@@ -24,6 +24,8 @@ pub struct DnsName {
     pub(crate) internal: Option<bool>,
     /// `runtimeConfig.gatewayOnly`.
     pub(crate) gateway_only: bool,
+    /// Whether prevResult is that of the plugins before this one. Later commands get the result of the whole ADD.
+    pub(crate) is_add: bool,
 }
 
 pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
@@ -68,7 +70,7 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     });
     let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
     let internal = conf.get("internal")?.map(|_| conf.flag("internal")).transpose()?;
-    Ok(DnsName { names: unique, domain, internal, gateway_only })
+    Ok(DnsName { names: unique, domain, internal, gateway_only, is_add: request.command == Command::Add })
 }
 
 /// The name in lower case, without a final dot. `None` if it cannot be a host name.

@@ -30,7 +30,7 @@ Keys:
               networks are internal if they have no route to a gateway
 A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
 aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly
-there: then cnm-resolver answers only at the address of the host.";
+there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of the host.";
     const KEYS: &'static [&'static str] = &["domainName", "internal"];
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
@@ -45,9 +45,9 @@ there: then cnm-resolver answers only at the address of the host.";
         // A container engine with its own loopback device, like Kata Containers, can only ask the gateway.
         let own: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
         let others = std::mem::replace(&mut result.dns.nameservers, own);
-        // The result of ADD has no others any more. CHECK, REPAIR and DEL get it.
-        let is_known = !others.contains(&RESOLVER.to_string());
-        let others = others.iter().filter_map(|server| server.parse().ok()).filter(|server| !servers.contains(server));
+        // The result of ADD lists the resolver instead of the network's own servers.
+        let is_known = self.is_add && !others.contains(&RESOLVER.to_string());
+        let others = others.iter().filter_map(|server| server.parse().ok());
         let entry = DnsEntry {
             owner: owner.clone(),
             names: self.names.clone(),

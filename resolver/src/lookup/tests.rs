@@ -73,6 +73,19 @@ fn a_name_without_such_records_has_an_empty_response() {
 }
 
 #[test]
+fn tasks_lists_the_containers_of_all_hosts() {
+    assert_lookups(&[
+        ("tasks.web", A, "10.1.0.2 10.1.2.2"),
+        ("Tasks.web.shop", A, "10.1.0.2 10.1.2.2"),
+        ("tasks.web.dns.podman", A, "10.1.0.2"),
+        ("tasks.web", MX, ""),
+        ("tasks.other", A, "Unknown"),
+        ("tasks.tasks.web", A, "Unknown"),
+        ("tasks.mail.example.com", A, "Unknown"),
+    ]);
+}
+
+#[test]
 fn an_alias_is_one_name() {
     assert_lookups(&[
         ("mail.example.com", A, "10.1.0.2"),

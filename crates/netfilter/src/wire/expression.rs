@@ -122,6 +122,14 @@ pub(crate) enum Expression {
     },
     /// Changes the destination MAC address to that in the first register: `ether daddr set`.
     SetEtherDaddr,
+    /// Changes a port to that in the first register, without connection tracking: `udp dport set`. Both offsets are
+    /// within the transport header.
+    SetPort {
+        offset: u32,
+        checksum_offset: u32,
+    },
+    /// Loads whether the socket that would get the packet is transparent. Ends the rule if there is no such socket.
+    SocketTransparent,
     /// Changes the destination to the address in the first register and the port behind it.
     Dnat {
         family: Family,
@@ -144,8 +152,9 @@ impl Expression {
     pub(super) const fn name(&self) -> &'static str {
         match self {
             Self::Load(Selector::Meta(_), _) => "meta",
-            Self::Load(Selector::Payload { .. }, _) | Self::SetEtherDaddr => "payload",
             Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
+            Self::Load(Selector::Payload { .. }, _) | Self::SetEtherDaddr | Self::SetPort { .. } => "payload",
+            Self::SocketTransparent => "socket",
             Self::Fib { .. } => "fib",
             Self::ToNetworkOrder => "byteorder",
             Self::Hash { .. } => "hash",
@@ -212,6 +221,22 @@ impl Expression {
                     (NFTA_PAYLOAD_OFFSET, 0),
                     (NFTA_PAYLOAD_LEN, 6),
                 ]);
+            }
+            Self::SetPort { offset, checksum_offset } => {
+                const TRANSPORT_HEADER: u32 = 2;
+                const INET_CHECKSUM: u32 = 1;
+                numbers(&[
+                    (NFTA_PAYLOAD_SREG, FIRST),
+                    (NFTA_PAYLOAD_BASE, TRANSPORT_HEADER),
+                    (NFTA_PAYLOAD_OFFSET, *offset),
+                    (NFTA_PAYLOAD_LEN, 2),
+                    (NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM),
+                    (NFTA_PAYLOAD_CSUM_OFFSET, *checksum_offset),
+                ]);
+            }
+            Self::SocketTransparent => {
+                const TRANSPARENT: u32 = 0;
+                numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST)]);
             }
             Self::Mask(mask) => {
                 numbers(&[

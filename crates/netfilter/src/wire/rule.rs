@@ -178,10 +178,19 @@ impl Rule {
 
     /// `fib saddr . iif oif exists`: the route to the source leads through the interface by which the packet came.
     pub(crate) fn by_reverse_path(self) -> Self {
+        self.reverse_path(true)
+    }
+
+    /// `fib saddr . iif oif missing`.
+    pub(crate) fn not_by_reverse_path(self) -> Self {
+        self.reverse_path(false)
+    }
+
+    fn reverse_path(self, exists: bool) -> Self {
         const OIF: u32 = 1;
         const IIF: u32 = 8;
         const PRESENT: u32 = 32;
-        self.fib(OIF, SADDR | IIF | PRESENT, true, 1)
+        self.fib(OIF, SADDR | IIF | PRESENT, true, exists.into())
     }
 
     /// Compares an answer of the routing table.

@@ -1,11 +1,11 @@
 //! Which queries the resolver answers itself, and which it forwards.
 
+use cnm_tests::dns_messages::assert_response;
 use cnm_tests::{Conf, Host};
 use serde_json::json;
 use simple_dns::TYPE;
 
 use super::forwarding::{HOST_SERVER, host_with_server};
-use super::messages::assert_response;
 use super::{Container, Network};
 
 /// The first IPv4 address of a container.

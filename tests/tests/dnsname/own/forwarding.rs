@@ -1,10 +1,10 @@
 //! Which upstream servers are asked, and from where.
 
+use cnm_tests::dns_messages::{Transport, UpstreamServer, assert_response, describe, exchange, query};
 use cnm_tests::{Conf, Host};
 use serde_json::json;
 use simple_dns::TYPE;
 
-use super::messages::{Transport, UpstreamServer, assert_response, describe, exchange, query};
 use super::names::use_resolver;
 use super::{Network, RESOLVER, ip};
 

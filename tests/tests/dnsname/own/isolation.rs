@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
 
+use cnm_tests::dns_messages::{TIMEOUT, TRANSPORTS, Transport, assert_response, describe, exchange, query};
 use cnm_tests::{Host, Sandbox, eventually};
 use serde_json::json;
 use simple_dns::TYPE;
 
 use super::forwarding::{HOST_SERVER, host_with_server};
-use super::messages::{TIMEOUT, TRANSPORTS, Transport, assert_response, describe, exchange, query};
 use super::{Network, RESOLVER, servers};
 
 /// Opens idle connections and sends queries that get no response, until the resolver refuses both. Returns the

@@ -123,14 +123,25 @@ fn other_dns_servers_are_not_affected() {
 fn another_resolver_in_the_sandbox_stays() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let sandbox = host.sandbox("one");
+    sandbox.run("ip link set lo up");
     let _docker = sandbox.enter(|| UdpSocket::bind("127.0.0.11:40000")).expect("a socket");
-    let before = sandbox.run("nft list ruleset");
+    let state = |sandbox: &cnm_tests::Sandbox| (sandbox.run("nft list ruleset"), sandbox.run("ip route show dev lo"));
+    let before = state(&sandbox);
     let one = web.connect(&host, sandbox, "eth0", &[]);
-    assert_eq!(one.sandbox.run("nft list ruleset"), before);
-    // The gateway answers nevertheless.
-    one.sandbox.assert_resolves(web.servers[0], "one", &one.addresses());
-    web.check(&host, &one).succeeds_silently();
+    let assert_answers_beside_it = || {
+        assert!(!state(&one.sandbox).0.contains("127.0.0.11 . udp . 53"), "{:?}", state(&one.sandbox));
+        for server in [super::ip("169.254.53.53"), web.servers[0]] {
+            one.sandbox.assert_resolves(server, "one", &one.addresses());
+        }
+        web.check(&host, &one).succeeds_silently();
+    };
+    assert_answers_beside_it();
+
+    kill_servers(&host);
+    web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
+    assert_answers_beside_it();
     web.detach(&host, &one);
+    assert_eq!(state(&one.sandbox), before);
 }
 
 /// A runtime may be killed before it calls DEL.

@@ -16,6 +16,7 @@ fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Containe
     }
     one.sandbox.run("nft flush ruleset");
     super::server::kill_servers(host);
+    host.run("nft delete table inet cnm-gateway-dns");
     host.write_file(&format!("{FOLDER}/web"), names);
     host.write_file("/run/cnm-dns/server.lock", "");
     host.run(&format!("/usr/lib/podman/aardvark-dns --config {FOLDER} --port 53 run"));
@@ -42,6 +43,21 @@ fn the_next_container_starts_the_resolver_for_all() {
     web.check(&host, &one).succeeds_silently();
     web.detach(&host, &one);
     web.detach(&host, &two);
+}
+
+#[test]
+fn repair_rewrites_the_sandbox_file_of_22bfaad_and_keeps_the_sockets() {
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let one = web.attach(&host, "one", &[]);
+    super::server::kill_servers(&host);
+    for file in host.list_folder("/run/cnm-dns/sandboxes") {
+        host.run(&format!("sed -i /^cookie/d /run/cnm-dns/sandboxes/{file}"));
+    }
+    let two = web.attach(&host, "two", &[]);
+
+    one.sandbox.run("nft flush ruleset");
+    web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
+    one.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
 }
 
 #[test]

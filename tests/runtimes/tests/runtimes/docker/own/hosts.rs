@@ -6,7 +6,7 @@ use cnm_runtime_tests::Docker;
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
 use cnm_tests::{Host, Root, Running, Sandbox};
 
-use super::{CREATE, address, assert_finds, assert_reaches};
+use super::{CREATE, DNS, address, assert_finds, assert_reaches};
 use crate::assert_answers;
 use crate::overlay::start_agent;
 
@@ -23,12 +23,13 @@ fn the_same_command_on_each_host_creates_one_network() {
         docker.command(CREATE);
     }
     let run = |(name, docker): &(String, Docker<&Host>)| {
-        // Each host has a part of the subnet, and its first address.
-        let gateway = format!("10.94.{}.1", name.trim_start_matches("web"));
-        docker.run_container(
-            name,
-            &format!("--network shop --network-alias all-{name} --dns {gateway} -p 8080:80 -p 8080:80/udp"),
-        )
+        // The gateway of the own host works, too, and that of another one.
+        let server = match name.as_str() {
+            "web1" => DNS,
+            _ => "10.94.2.1",
+        };
+        let aliases = format!("--network-alias all-{name} --network-alias web");
+        docker.run_container(name, &format!("--network shop {aliases} --dns {server} -p 8080:80 -p 8080:80/udp"))
     };
     let containers: Vec<Sandbox> = hosts.iter().map(run).collect();
     let addresses: Vec<(&str, IpAddr)> =
@@ -40,6 +41,9 @@ fn the_same_command_on_each_host_creates_one_network() {
             assert_finds(docker, own, other, *address);
             assert_finds(docker, own, &format!("all-{other}"), *address);
         }
+        for (_, address) in &addresses {
+            assert_finds(docker, own, "tasks.web", *address);
+        }
     }
     let (first, last) = (cluster.host(1), cluster.host(3));
     let target = last.vtep(Family::V4).to_string();
@@ -49,8 +53,8 @@ fn the_same_command_on_each_host_creates_one_network() {
     // The first container of a host asks at once.
     let (name, docker) = &hosts[2];
     docker.command(&format!("rm --force {name}"));
-    let options = format!("--cgroup-parent={} --network shop --dns 10.94.3.1", docker.control_group());
-    for _ in 0..3 {
+    for server in [DNS, DNS, "10.94.3.1"] {
+        let options = format!("--cgroup-parent={} --network shop --dns {server}", docker.control_group());
         let answer = docker.command(&format!("run --rm {options} busybox nslookup -type=a web1"));
         assert!(answer.contains(&addresses[0].1.to_string()), "{answer}");
     }

@@ -1,6 +1,8 @@
 //! Overlays as networks of Docker, without Swarm. The tests start Docker seldom, because that takes long.
 
 mod compose;
+mod dns;
+mod dns_comparison;
 mod hosts;
 mod one_host;
 mod others;
@@ -13,6 +15,8 @@ use cnm_tests::{Host, Sandbox, eventually};
 
 /// The command that creates the network on each host.
 const CREATE: &str = "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 shop";
+/// The value of `--dns` on every host.
+const DNS: &str = "169.254.53.53";
 
 /// The address of a container in the network.
 #[track_caller]

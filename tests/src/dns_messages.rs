@@ -7,26 +7,36 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use cnm_tests::Namespace;
 use simple_dns::rdata::{A, MX, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
 
-use super::RESOLVER;
+use crate::Namespace;
 
+/// Where containers ask.
+const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 /// How long a client waits. The resolver gives up much earlier.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a server looks whether it was dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How a message is sent.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Transport {
+pub enum Transport {
+    /// In a datagram.
     Udp,
+    /// In a connection of its own.
     Tcp,
 }
 
-pub(super) const TRANSPORTS: [Transport; 2] = [Transport::Udp, Transport::Tcp];
+/// Both transports.
+pub const TRANSPORTS: [Transport; 2] = [Transport::Udp, Transport::Tcp];
 
-pub(super) fn query(name: &str, kind: TYPE) -> Vec<u8> {
+/// A query for the records of one type.
+///
+/// # Panics
+/// If the name is too long.
+#[must_use]
+pub fn query(name: &str, kind: TYPE) -> Vec<u8> {
     let mut packet = Packet::new_query(7);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     packet.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
@@ -34,12 +44,10 @@ pub(super) fn query(name: &str, kind: TYPE) -> Vec<u8> {
 }
 
 /// Sends a message to port 53 of an IPv4 address, and returns the response.
-pub(super) fn exchange(
-    client: &Namespace,
-    server: IpAddr,
-    transport: Transport,
-    message: &[u8],
-) -> io::Result<Vec<u8>> {
+///
+/// # Errors
+/// If there is none.
+pub fn exchange(client: &Namespace, server: IpAddr, transport: Transport, message: &[u8]) -> io::Result<Vec<u8>> {
     if let Transport::Tcp = transport {
         let mut stream = client.enter(|| TcpStream::connect((server, 53)))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -53,7 +61,11 @@ pub(super) fn exchange(
 }
 
 /// The records of a response with spaces between them, or its error code.
-pub(super) fn describe(response: &[u8]) -> String {
+///
+/// # Panics
+/// If it is not valid.
+#[must_use]
+pub fn describe(response: &[u8]) -> String {
     let packet = Packet::parse(response).expect("a valid response");
     let records = packet.answers.iter().map(|record| match &record.rdata {
         RData::A(record) => Ipv4Addr::from(record.address).to_string(),
@@ -67,8 +79,11 @@ pub(super) fn describe(response: &[u8]) -> String {
 }
 
 /// Checks the response of 127.0.0.11, by UDP and by TCP. `expected` is the text of [`describe`].
+///
+/// # Panics
+/// If it is another one.
 #[track_caller]
-pub(super) fn assert_response(client: &Namespace, name: &str, kind: TYPE, expected: &str) {
+pub fn assert_response(client: &Namespace, name: &str, kind: TYPE, expected: &str) {
     for transport in TRANSPORTS {
         let response = exchange(client, RESOLVER, transport, &query(name, kind)).expect("a response");
         assert_eq!(describe(&response), expected, "{name}, {kind:?}, {transport:?}");
@@ -90,10 +105,12 @@ fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 /// An upstream server on port 53 of one address, by UDP and TCP. It stops when it is dropped.
 ///
 /// Each name has the server's own address and the mail exchanger `mx.example`. The first label changes that: `slow`
-/// takes three seconds, and `nxdomain` does not exist. `silent`, `refused` and `servfail` do so only if the label ends
-/// with the last byte of the server's address, like `silent53`.
-pub(super) struct UpstreamServer(Arc<State>);
+/// takes three seconds and `late` one, and `nxdomain` does not exist. `silent`, `refused` and `servfail` do so at all
+/// servers, or with a number like `silent53` only at the one whose address ends with it.
+#[derive(Debug)]
+pub struct UpstreamServer(Arc<State>);
 
+#[derive(Debug)]
 struct State {
     address: Ipv4Addr,
     is_stopped: AtomicBool,
@@ -102,7 +119,12 @@ struct State {
 }
 
 impl UpstreamServer {
-    pub(super) fn start(namespace: &Namespace, address: &str) -> Self {
+    /// Starts it.
+    ///
+    /// # Panics
+    /// If the port is in use.
+    #[must_use]
+    pub fn start(namespace: &Namespace, address: &str) -> Self {
         let address: Ipv4Addr = address.parse().expect("an IPv4 address");
         let udp = namespace.enter(|| UdpSocket::bind((address, 53))).expect("UDP port 53");
         let tcp = namespace.enter(|| TcpListener::bind((address, 53))).expect("TCP port 53");
@@ -115,7 +137,11 @@ impl UpstreamServer {
     }
 
     /// The sender of each query that has arrived.
-    pub(super) fn clients(&self) -> Vec<IpAddr> {
+    ///
+    /// # Panics
+    /// If the server has panicked.
+    #[must_use]
+    pub fn clients(&self) -> Vec<IpAddr> {
         self.0.clients.lock().expect("the server has not panicked").clone()
     }
 }
@@ -127,21 +153,25 @@ impl Drop for UpstreamServer {
 }
 
 impl State {
+    /// Each query has a thread, so that a slow response does not delay others.
     fn serve(&self, udp: &UdpSocket, tcp: &TcpListener) {
-        let (mut buffer, mut silent_connections) = ([0; 512], Vec::new());
-        while !self.is_stopped.load(Ordering::Relaxed) {
-            if let Ok((length, peer)) = udp.recv_from(&mut buffer)
-                && let Some(response) = self.respond(&buffer[..length], peer)
-            {
-                let _ = udp.send_to(&response, peer);
-            }
-            if let Ok((mut stream, peer)) = tcp.accept() {
-                match read_message(&mut stream).ok().and_then(|query| self.respond(&query, peer)) {
-                    Some(response) => drop(write_message(&mut stream, &response)),
-                    None => silent_connections.push(stream),
+        let silent_connections = &Mutex::new(Vec::new());
+        thread::scope(|scope| {
+            while !self.is_stopped.load(Ordering::Relaxed) {
+                let mut buffer = [0; 512];
+                if let Ok((length, peer)) = udp.recv_from(&mut buffer) {
+                    scope.spawn(move || self.respond(&buffer[..length], peer).map(|sent| udp.send_to(&sent, peer)));
+                }
+                while let Ok((mut stream, peer)) = tcp.accept() {
+                    scope.spawn(move || {
+                        match read_message(&mut stream).ok().and_then(|got| self.respond(&got, peer)) {
+                            Some(response) => drop(write_message(&mut stream, &response)),
+                            None => silent_connections.lock().expect("no thread has panicked").push(stream),
+                        }
+                    });
                 }
             }
-        }
+        });
     }
 
     #[expect(clippy::disallowed_methods, reason = "it plays a slow server")]
@@ -154,15 +184,17 @@ impl State {
 
         let name = question.qname.to_string();
         let label = name.split('.').next()?;
-        *response.rcode_mut() = match (label, label.strip_suffix(&self.address.octets()[3].to_string())) {
-            (_, Some("silent")) => return None,
-            (_, Some("refused")) => RCODE::Refused,
-            (_, Some("servfail")) => RCODE::ServerFailure,
-            ("nxdomain", _) => RCODE::NameError,
+        *response.rcode_mut() = match label.strip_suffix(&self.address.octets()[3].to_string()).unwrap_or(label) {
+            "silent" => return None,
+            "refused" => RCODE::Refused,
+            "servfail" => RCODE::ServerFailure,
+            "nxdomain" => RCODE::NameError,
             _ => RCODE::NoError,
         };
-        if label == "slow" {
-            thread::sleep(Duration::from_secs(3));
+        match label {
+            "slow" => thread::sleep(Duration::from_secs(3)),
+            "late" => thread::sleep(Duration::from_secs(1)),
+            _ => {}
         }
         let data = if question.qtype == TYPE::MX.into() {
             RData::MX(MX { preference: 10, exchange: Name::new_unchecked("mx.example") })

@@ -1,0 +1,252 @@
+//! Redirects DNS queries to the host's addresses in the networks to the sockets of `cnm-resolver`. So port 53 of the
+//! host is free for another DNS server.
+//!
+//! The rules rewrite ports without NAT: a query after all other chains, a response before them. So the host's firewall
+//! and connection tracking see only port 53, and a change applies at once to clients that keep their socket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use DataType::{Ipv4, Ipv6};
+use model::{Family, KernelError, Protocol};
+
+use crate::nftables::definition::{Chain, set};
+use crate::wire::{
+    DataType, Element, Expression, Hook, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Table, TableFamily,
+    Verdict,
+};
+
+/// The table on the host. It is not that of sandboxes, because a container may have container networks of its own.
+pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
+const DNS_PORT: u16 = 53;
+const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
+
+/// After the chains of firewalls, and after source NAT.
+const LATE_INPUT: Hook = Hook { kind: "filter", number: 1, priority: 200 };
+/// Before the table `raw` and connection tracking.
+const EARLY_OUTPUT: Hook = Hook { kind: "filter", number: 3, priority: -350 };
+/// The chain that decides which server gets a packet to a gateway.
+const SELECT_SERVER: &str = "select-server";
+/// The chain that rewrites the port of a query.
+const TO_RESOLVER: &str = "to-resolver";
+
+/// The gateways at which the resolver has sockets, for IPv4 and IPv6.
+static GATEWAYS: [Set; 2] =
+    [Set { table: TABLE, ..set("gateways4", &[Ipv4]) }, Set { table: TABLE, ..set("gateways6", &[Ipv6]) }];
+/// The address of a container, and its gateway.
+static CONTAINERS: [Set; 2] = [
+    Set { table: TABLE, ..set("containers4", &[Ipv4, Ipv4]) },
+    Set { table: TABLE, ..set("containers6", &[Ipv6, Ipv6]) },
+];
+
+/// The gateways, each with the containers whose queries are redirected even if another DNS server listens on port 53.
+pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
+
+/// The redirection in the network namespace of the calling thread.
+#[derive(Debug)]
+pub struct GatewayRedirection {
+    /// The port of the resolver's sockets.
+    port: u16,
+    /// The elements in the kernel, so that a change need not list them. `None` if they are not known.
+    installed: Option<GatewayClients>,
+}
+
+impl GatewayRedirection {
+    /// A redirection to `port` of each gateway. Nothing is installed yet.
+    #[must_use]
+    pub const fn new(port: u16) -> Self {
+        Self { port, installed: None }
+    }
+
+    /// Redirects the queries to exactly these gateways. Without gateways, the table is deleted.
+    ///
+    /// # Errors
+    /// If the kernel refuses it: it lacks a module, or the network namespace belongs to a user namespace.
+    pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
+        if wanted.is_empty() {
+            let is_deleted = self.installed.replace(wanted).is_some_and(|installed| installed.is_empty());
+            return if is_deleted { Ok(()) } else { Self::delete() };
+        }
+
+        let chains = chains(self.port);
+        let (mut nft, has_rules) = open(&chains)?;
+        let changes: Option<Vec<Step>> = self.installed.take().filter(|_| has_rules).map(|installed| {
+            let deleted = elements_missing_in(&wanted, &installed).into_iter().map(Step::DeleteElement);
+            deleted.chain(elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement)).collect()
+        });
+        let mut commit = |steps: &[Step]| steps.chunks(MAX_STEPS).try_for_each(|steps| nft.commit(steps));
+        // A change fails if another program has deleted the same element.
+        if changes.as_ref().is_none_or(|steps| commit(steps).is_err()) {
+            commit(&replace_table(&chains, &wanted))?;
+        }
+        self.installed = Some(wanted);
+
+        if changes.is_none_or(|steps| matches!(steps.first(), Some(Step::DeleteElement(_)))) {
+            close_in_background(nft);
+        }
+        Ok(())
+    }
+
+    /// Whether the kernel has all that [`Self::set`] has installed. If not, its next call replaces the table.
+    ///
+    /// # Errors
+    /// If the kernel cannot be asked.
+    pub fn check(&mut self) -> Result<bool, KernelError> {
+        let Some(installed) = &self.installed else { return Ok(false) };
+        if installed.is_empty() {
+            return Ok(true);
+        }
+
+        let (mut nft, has_rules) = open(&chains(self.port))?;
+        let listed = nft.elements(&GATEWAYS.iter().chain(&CONTAINERS).collect::<Vec<_>>())?;
+        let keys: BTreeSet<&[u8]> = listed.iter().map(|element| element.key.as_slice()).collect();
+        let required = elements_missing_in(&GatewayClients::new(), installed);
+        if !has_rules || required.iter().any(|element| !keys.contains(element.key.as_slice())) {
+            self.installed = None;
+        }
+        Ok(self.installed.is_some())
+    }
+
+    /// Deletes the table, if it exists.
+    ///
+    /// # Errors
+    /// If the kernel refuses to delete it.
+    pub fn delete() -> Result<(), KernelError> {
+        // A kernel without nf_tables has no table.
+        let Ok((mut nft, view)) = Nft::open(&[Question::Table(TABLE)]) else { return Ok(()) };
+        if view.answers.iter().any(|answer| answer.exists()) {
+            nft.commit(&delete_table())?;
+            close_in_background(nft);
+        }
+        Ok(())
+    }
+}
+
+/// Closes a socket after a deletion. The kernel needs 10 to 20 ms for that, and queries must not wait.
+fn close_in_background(nft: Nft) {
+    std::thread::spawn(move || drop(nft));
+}
+
+/// Opens a socket, and returns whether all chains have their rules.
+fn open(chains: &[Chain]) -> Result<(Nft, bool), KernelError> {
+    let questions: Vec<Question<'_>> = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name)).collect();
+    let (nft, view) = Nft::open(&questions)?;
+
+    // The kernel counts the rules of a chain together with those that jump to it.
+    let uses = |chain: &Chain| {
+        let rules = chains.iter().flat_map(|other| &other.rules);
+        chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
+    };
+    let counted = view.answers.iter().map(|answer| answer.chain().map(|state| state.uses as usize));
+    Ok((nft, counted.eq(chains.iter().map(|chain| Some(uses(chain))))))
+}
+
+/// The steps that delete the table. They also succeed if it does not exist.
+fn delete_table() -> [Step; 2] {
+    [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
+}
+
+/// The steps that create the table, instead of whatever exists of it.
+fn replace_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
+    let mut steps = Vec::from(delete_table());
+    steps.push(Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver"));
+    steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
+    steps.extend(chains.iter().flat_map(Chain::create));
+    steps.extend(elements_missing_in(&GatewayClients::new(), clients).into_iter().map(Step::AddElement));
+    steps
+}
+
+/// The elements of `clients` that `other` does not have.
+fn elements_missing_in(other: &GatewayClients, clients: &GatewayClients) -> Vec<Element> {
+    let (mut elements, none) = (Vec::new(), BTreeSet::new());
+    for (&gateway, containers) in clients {
+        let family = Family::of(gateway);
+        if !other.contains_key(&gateway) {
+            elements.push(Element::new(of_family(&GATEWAYS, family), Key::default().address(gateway)));
+        }
+        for &container in containers.difference(other.get(&gateway).unwrap_or(&none)) {
+            let key = Key::default().address(container).address(gateway);
+            elements.push(Element::new(of_family(&CONTAINERS, family), key));
+        }
+    }
+    elements
+}
+
+fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
+    &sets[usize::from(family.is_v6())]
+}
+
+/// All chains, each after those to which it jumps. `port` is that of the resolver's sockets.
+fn chains(port: u16) -> Vec<Chain> {
+    let to_resolver = PROTOCOLS.map(|protocol| {
+        set_port(Rule::default().l4proto(protocol.number()), protocol, DESTINATION, port)
+            .comment("port of cnm-resolver")
+    });
+    let queries = Family::BOTH.map(|family| {
+        to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
+    });
+    // A TCP connection cannot be opened with a forged address.
+    let forged = Family::BOTH.map(|family| {
+        let query = to_gateway(with_port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
+        query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
+    });
+    let responses = Family::BOTH.into_iter().flat_map(|family| {
+        PROTOCOLS.map(|protocol| {
+            let response = with_port(protocol, Selector::SPORT, port).family(family);
+            let response = response.lookup(&[Selector::saddr(family)], of_family(&GATEWAYS, family));
+            set_port(response, protocol, SOURCE, DNS_PORT).comment("a response of cnm-resolver")
+        })
+    });
+
+    let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
+    vec![
+        chain(TO_RESOLVER, None, to_resolver.into()),
+        chain(SELECT_SERVER, None, select_server(port)),
+        chain("queries", Some(LATE_INPUT), queries.into()),
+        chain("forged-queries", Some(Hook::RAW), forged.into()),
+        chain("responses", Some(EARLY_OUTPUT), responses.collect()),
+    ]
+}
+
+/// The rules for packets to a gateway.
+fn select_server(port: u16) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for protocol in PROTOCOLS {
+        rules.push(with_port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"));
+    }
+    let other_port = Rule::default().compare(Selector::DPORT, false, DNS_PORT.to_be_bytes().into());
+    rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
+
+    let to_resolver = Verdict::Goto(TO_RESOLVER.into());
+    for family in Family::BOTH {
+        let addresses = [Selector::saddr(family), Selector::daddr(family)];
+        let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
+        rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
+    }
+    for is_transparent in [0, 1] {
+        let socket = [Expression::SocketTransparent, Expression::Compare { equal: true, bytes: vec![is_transparent] }];
+        rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
+    }
+    rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));
+    rules
+}
+
+/// `udp dport <port>`, or the like.
+fn with_port(protocol: Protocol, selector: Selector, port: u16) -> Rule {
+    Rule::default().l4proto(protocol.number()).is(selector, port.to_be_bytes())
+}
+
+/// Appends `ip daddr @gateways4`, or the same for IPv6.
+fn to_gateway(rule: Rule, family: Family) -> Rule {
+    rule.family(family).lookup(&[Selector::daddr(family)], of_family(&GATEWAYS, family))
+}
+
+/// The offsets of the ports in the headers of UDP and TCP.
+const SOURCE: u32 = 0;
+const DESTINATION: u32 = 2;
+
+/// Appends `udp dport set <port>`, or the like.
+fn set_port(rule: Rule, protocol: Protocol, offset: u32, port: u16) -> Rule {
+    let checksum_offset = if protocol == Protocol::Udp { 6 } else { 16 };
+    rule.then([Expression::Immediate(port.to_be_bytes().into()), Expression::SetPort { offset, checksum_offset }])
+}
