@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use simple_dns::rdata::{A, MX, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
 
@@ -129,6 +130,8 @@ impl UpstreamServer {
         let udp = namespace.enter(|| UdpSocket::bind((address, 53))).expect("UDP port 53");
         let tcp = namespace.enter(|| TcpListener::bind((address, 53))).expect("TCP port 53");
         udp.set_read_timeout(Some(POLL_INTERVAL)).and_then(|()| tcp.set_nonblocking(true)).expect("socket options");
+        // A burst of queries must not displace others.
+        setsockopt(&udp, sockopt::RcvBufForce, &(8 << 20)).expect("a larger buffer");
 
         let state = Arc::new(State { address, is_stopped: AtomicBool::new(false), clients: Mutex::default() });
         let server = Self(Arc::clone(&state));
@@ -160,7 +163,10 @@ impl State {
             while !self.is_stopped.load(Ordering::Relaxed) {
                 let mut buffer = [0; 512];
                 if let Ok((length, peer)) = udp.recv_from(&mut buffer) {
-                    scope.spawn(move || self.respond(&buffer[..length], peer).map(|sent| udp.send_to(&sent, peer)));
+                    let reply =
+                        move || drop(self.respond(&buffer[..length], peer).map(|sent| udp.send_to(&sent, peer)));
+                    // Tests send thousands of these, and none of them waits.
+                    if buffer[13..].starts_with(b"silent") { reply() } else { drop(scope.spawn(reply)) }
                 }
                 while let Ok((mut stream, peer)) = tcp.accept() {
                     scope.spawn(move || {
