@@ -103,10 +103,10 @@ fn status() -> Status {
     };
     Status {
         version: Some("0.2.0".into()),
+        name: Some("one".into()),
+        address: Some(([192, 0, 2, 7], 4794).into()),
         firewall_layout: 2,
         hosts: vec![Host {
-            subnets: Default::default(),
-            ports: Vec::new(),
             name: "two".into(),
             address: ([192, 0, 2, 8], 4794).into(),
             alive: true,
@@ -116,6 +116,8 @@ fn status() -> Status {
             round_trip_seconds: Some(0.002),
             encryption: Some(Encryption::All),
             tunnel_addresses: [(94, [192, 0, 2, 8].into())].into(),
+            subnets: ["10.94.8.0/24".parse().expect("a subnet")].into(),
+            ports: Vec::new(),
         }],
         networks: vec![Network {
             vni: 94,
@@ -140,6 +142,9 @@ fn the_status_has_the_keys_that_cnm_reads() {
         let response = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
         let container = |host: &str, mac: &str, address: &str| json!({"host": host, "mac": mac, "addresses": [address], "names": ["web"]});
         let expected = json!({
+            "name": "one",
+            "address": "192.0.2.7:4794",
+            "subnets": [],
             "firewallLayout": 2,
             "hosts": [{
                 "name": "two",
@@ -151,6 +156,7 @@ fn the_status_has_the_keys_that_cnm_reads() {
                 "silenceSeconds": 0.1,
                 "roundTripSeconds": 0.002,
                 "tunnelAddresses": {"94": "192.0.2.8"},
+                "subnets": ["10.94.8.0/24"],
             }],
             "networks": [{
                 "vni": 94,

@@ -23,7 +23,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Starts the agent on all hosts, and waits until each answers.
+    /// Starts the agent on all hosts, and waits until each accepts requests.
     ///
     /// # Panics
     /// If the agent is not built.
@@ -35,7 +35,12 @@ impl Agents {
             agents.restart(host);
         }
         // An ADD goes on without an agent, which then does not learn that the network has `ingress`.
-        cluster.hosts().for_each(|host| drop(agents.status(host)));
+        for host in cluster.hosts() {
+            eventually("the agent has its socket", || {
+                let files = host.list_folder("/run");
+                if files.iter().any(|name| name == "overlay-agent.sock") { Ok(()) } else { Err(files.join(" ")) }
+            });
+        }
         agents
     }
 

@@ -28,7 +28,7 @@ fn overlay_prints_what_the_agent_answers() {
             let (mut socket, _) = listener.accept().unwrap();
             let mut question = String::new();
             BufReader::new(&socket).read_line(&mut question).unwrap();
-            assert_eq!(question, "{\"status\": {}}\n");
+            assert_eq!(question, "{\"status\":{}}\n");
             thread::sleep(Duration::from_millis(delay));
             socket.write_all(line.as_bytes()).unwrap();
         }
@@ -60,5 +60,6 @@ fn overlay_fails_without_the_agent() {
     let output = host.run_cnm("overlay --json");
     let error: Value = serde_json::from_str(&output.error_text()).unwrap();
     assert_eq!((output.status.code(), &error["code"]), (Some(1), &json!(50)));
-    assert_eq!(error["details"], "start it with: systemctl start overlay-agent");
+    let details = error["details"].as_str().unwrap();
+    assert!(details.ends_with("start it with: systemctl start overlay-agent"), "{details}");
 }

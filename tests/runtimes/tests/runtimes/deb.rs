@@ -80,10 +80,12 @@ fn an_upgrade_repairs_the_rules_of_running_containers() {
         host.run("cnm network create web");
         host.run("cnm sandbox create one");
         host.run("cnm connect web one");
-        let before = host.run("nft list chains inet");
+        // A table that is created again is listed last.
+        let chains = || host.run("nft list chains inet").lines().map(String::from).collect::<BTreeSet<_>>();
+        let before = chains();
         host.run("nft delete table inet cnm");
         host.run(&format!("dpkg --install {PACKAGE}"));
-        assert_eq!(host.run("nft list chains inet"), before);
+        assert_eq!(chains(), before);
     }
 }
 

@@ -15,7 +15,7 @@ fn invalid_values_are_refused() {
         ("port", json!(65536), &["port", "65536"]),
         ("mtu", json!(67), &["mtu", "67"]),
         ("bridge", json!("a-very-long-name-of-a-bridge"), &["bridge", "a-very-long-name"]),
-        ("underlay", json!("a-very-long-name-of-a-link"), &["underlay", "a-very-long-name"]),
+        ("underlay", json!("a-very-long-name-of-a-link".repeat(5)), &["underlay", "a-very-long-name"]),
         ("underlay", json!("224.0.0.1"), &["underlay", "224.0.0.1"]),
         ("local", json!("192.0.2"), &["local", "IP address", "192.0.2"]),
         ("local", json!("0.0.0.0"), &["local", "0.0.0.0"]),

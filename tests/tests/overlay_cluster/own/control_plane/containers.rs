@@ -119,8 +119,17 @@ fn a_container_of_a_dead_host_can_be_started_on_another_host_at_once<P: ControlP
     let old = fabric.attach(3, "old");
     client.assert_reaches(old.ip);
     fabric.cluster.unplug(3, 0);
-    let _new = fabric.attach_with_address(2, "new", old.ip);
+    let new = fabric.attach_with_address(2, "new", old.ip);
     wait_for_answer(client, old.ip);
+    if !P::MOVES_AT_ONCE {
+        // FRR may delete the new neighbour entry when it forgets the dead host.
+        let host = fabric.host(2);
+        eventually("the dead host is forgotten", || match host.run("bridge fdb show dev vx94") {
+            entries if entries.contains("dst 192.0.2.3 ") => Err(entries),
+            _ => Ok(()),
+        });
+        host.call("REPAIR", &fabric.conf.clone().prev_result(&new.result), &new.sandbox).run().succeeds_silently();
+    }
     fabric.assert_tables_exact(&[1, 2, 4]);
 }
 

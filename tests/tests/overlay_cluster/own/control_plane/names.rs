@@ -107,6 +107,7 @@ fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
     let first = hosts.fabric.host(1);
     one.sandbox.run("nft flush ruleset");
     first.kill_processes("cnm-resolver");
+    first.run("nft delete table inet cnm-gateway-dns");
     first.run("rm -r /run/cnm-dns/sandboxes");
     first.write_file("/run/cnm-dns/server.lock", "");
     first.run("/usr/lib/podman/aardvark-dns --config /run/cnm-dns/networks --port 53 run");
