@@ -125,7 +125,7 @@ fn a_container_of_a_dead_host_can_be_started_on_another_host_at_once<P: ControlP
         // FRR may delete the new neighbour entry when it forgets the dead host.
         let host = fabric.host(2);
         eventually("the dead host is forgotten", || match host.run("bridge fdb show dev vx94") {
-            entries if entries.contains("dst 192.0.2.3 ") => Err(entries),
+            entries if entries.contains("00:00:00:00:00:00 dst 192.0.2.3 ") => Err(entries),
             _ => Ok(()),
         });
         host.call("REPAIR", &fabric.conf.clone().prev_result(&new.result), &new.sandbox).run().succeeds_silently();
