@@ -24,7 +24,8 @@ fn options_of_an_endpoint_have_their_effect() {
     let second =
         docker.run_container("second", &format!("--network name=shop,link-local-ip=169.254.7.7,driver-opt={sysctl}"));
     eventually("the options are applied", || {
-        let state = second.run("ip address show cnm0") + &second.run("sysctl net.ipv4.conf.cnm0.log_martians");
+        let log_martians = second.sysctl("net/ipv4/conf/cnm0/log_martians");
+        let state = format!("{}log_martians = {log_martians}", second.run("ip address show cnm0"));
         let is_applied = ["169.254.7.7/16", "fd00:94:", "log_martians = 1"].iter().all(|part| state.contains(part));
         if is_applied { Ok(()) } else { Err(state) }
     });
