@@ -4,6 +4,7 @@
 mod scale {
     use std::collections::BTreeSet;
     use std::fs;
+    use std::time::{Duration, Instant};
 
     use cnm_tests::{Watcher, eventually};
 
@@ -17,6 +18,9 @@ mod scale {
     const TOLERANCE: u64 = 16;
     /// A leak shows in each of these rounds. The growth of an allocator does not.
     const MAX_ROUNDS: usize = 8;
+
+    /// How long an agent keeps the routes to unknown containers after its start.
+    const STALE_TIME: Duration = Duration::from_secs(60);
 
     /// The process id, the anonymous memory in kB, and the number of descriptors of a daemon.
     fn measure(host: &Member, daemon: &str) -> (i32, u64, usize) {
@@ -67,6 +71,7 @@ mod scale {
     #[test]
     fn daemons_do_not_grow() {
         let (first, second, lan) = two_members();
+        let started = Instant::now();
         let _server = start_dhcp_server(&lan, 100);
         first.cnm("network create -d macvlan --ipam-driver dhcp -o parent=eth0 office");
         first.cnm("network create -d overlay --subnet 10.94.0.0/16 -o vni=94 -o ingress shop");
@@ -95,6 +100,12 @@ mod scale {
             history.push(after);
         }
 
+        #[expect(clippy::disallowed_methods, reason = "nothing shows that this time has ended")]
+        std::thread::sleep(STALE_TIME.saturating_sub(started.elapsed()));
+        eventually("no ingress route is left", || match second.run("ip route show dev ov94") {
+            routes if routes.contains(" via ") => Err(routes),
+            _ => Ok(()),
+        });
         eventually("the same processes have no more descriptors, and the kernel no more objects", || {
             let now = (measure_all(), [&first, &second].map(count_kernel_objects));
             let has_no_more = |(old, new): (&(i32, u64, usize), &(i32, u64, usize))| new.0 == old.0 && new.2 <= old.2;
