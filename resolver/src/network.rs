@@ -96,7 +96,7 @@ impl Network {
     /// Docker answers alone for a name that it knows on its own host. It does not know `tasks.NAME`, by which Swarm
     /// lists the containers of all hosts.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
-        // Names below an alias like `example.com` belong to somebody else.
+        // Names below an alias like `example.com` are for the upstream servers.
         let service = || name.strip_prefix("tasks.").filter(|service| !self.is_public_alias(service));
         self.resolve_container(name).or_else(|| self.resolve_container(service()?))
     }

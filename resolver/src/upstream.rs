@@ -131,7 +131,7 @@ async fn receive(socket: &UdpSocket, query: &Query, id: [u8; 2]) -> io::Result<V
 }
 
 impl<'a> SentQuery<'a> {
-    /// Chooses a random id. With the kernel's random port, nobody can forge the response.
+    /// Chooses a random id. With the kernel's random port, that makes a response hard to forge (RFC 5452).
     fn new(upstream: &'a Upstream, port: u16) -> Self {
         let id = rand::random();
         upstream.sent.borrow_mut().insert((port, id));

@@ -8,9 +8,6 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use system::running::RunningProcess;
 
-/// The default socket of the DHCP daemon.
-const DHCP_SOCKET: &str = "/run/cni/dhcp.sock";
-
 /// What is behind the socket of a daemon.
 #[derive(Debug)]
 pub(crate) enum Listener {
@@ -37,5 +34,5 @@ impl Listener {
 
 /// The daemons that plugins start when a container needs them, with their sockets.
 pub(crate) fn on_demand_daemons() -> [(&'static str, PathBuf); 2] {
-    [(dns::PROGRAM, dns::Directory::unlocked().socket()), ("dhcp daemon", DHCP_SOCKET.into())]
+    [(dns::PROGRAM, dns::Directory::unlocked().socket()), ("dhcp daemon", dhcp::DEFAULT_SOCKET.into())]
 }

@@ -165,7 +165,7 @@ fn repair_attachment(
         None => (attachment, None),
     };
     let mut report = libcni::repair::repair(runtime, &attachment, mode)?;
-    // The watcher leaves the saved result alone, so CHECK reports the change until somebody has seen it.
+    // The watcher leaves the saved result alone, so CHECK reports the change until `cnm repair` is run.
     if let Some(change) = change.filter(|_| mode != RepairMode::HostOnly) {
         if mode != RepairMode::DryRun {
             runtime.cache.update(&attachment)?;

@@ -8,7 +8,7 @@ use system::log;
 /// The log repeats a lasting failure after this time, in seconds.
 const LOG_INTERVAL: i64 = 600;
 
-/// Seconds since the boot. Unlike `Instant`, they go on during a suspend. Unlike the time of day, nobody can set them.
+/// Seconds since the boot. Unlike `Instant`, they go on during a suspend. Unlike the time of day, they cannot be set.
 pub(crate) fn now() -> i64 {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec())
 }

@@ -11,7 +11,7 @@ use crate::message::{
 };
 
 /// The default of `daemonSocketPath`, as in the reference plugin.
-pub(crate) const SOCKET: &str = "/run/cni/dhcp.sock";
+pub const SOCKET: &str = "/run/cni/dhcp.sock";
 
 /// Names of options, as in dhcp-options(5). All others are numbers.
 const NAMES: [(&str, u8); 6] = [

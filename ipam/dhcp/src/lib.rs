@@ -38,6 +38,7 @@ use crate::leases::DRIFT;
 use crate::start::Agent;
 pub use crate::start::start_daemon;
 
+pub use conf::SOCKET as DEFAULT_SOCKET;
 pub use daemon::run as run_daemon;
 
 /// The IPAM plugin `dhcp`.

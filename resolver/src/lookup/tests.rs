@@ -5,7 +5,7 @@ use super::*;
 use crate::message::Transport;
 
 const MX: u16 = 15;
-/// A type that nobody has defined.
+/// A record type for private use (RFC 6895).
 const UNKNOWN: u16 = 0xff42;
 
 fn network(name: &str, lines: &str) -> Rc<Network> {

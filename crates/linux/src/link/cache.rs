@@ -147,7 +147,7 @@ impl LinkCache {
 
         let payload = &bytes[NLMSG_HEADER..];
         if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
-            // Also with an id, because the host's namespace may have one.
+            // A notification with a namespace id counts, too: the host's own namespace may have an id.
             self.changed.insert(read_u32(&payload[4..]));
         } else {
             // `NETNSA_NSID` is the first attribute. A later namespace gets the id of a deleted one.

@@ -1,4 +1,4 @@
-//! The same queries in a container of Docker's own bridge network, and in one of a bridge network of cnm.
+//! Compares the DNS responses in a container of Docker's own bridge network with those in a bridge network of cnm.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::thread;
