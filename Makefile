@@ -1,4 +1,4 @@
-# `make help` lists all targets.
+# `make help` lists the targets, grouped by the lines that start with ##@.
 
 CARGO   ?= cargo
 LOCKED  ?= --locked
@@ -24,6 +24,8 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb install clean help
 
+##@ Build
+
 all: ## build all programs in bin/
 	@scripts/install-packages build
 	@# Both at the same time, because the last step of each uses only one processor.
@@ -36,6 +38,8 @@ all: ## build all programs in bin/
 	scripts/link-plugins "$(OUT)/$$triple/small/cnm-resolver" bin cnm-resolver && \
 	scripts/link-plugins "$(OUT)/$$triple/small/overlay-agent" bin overlay-agent
 	@ls -l bin
+
+##@ Try it
 
 demo: all ## demonstrate a bridge network with two containers (root)
 	@scripts/install-packages demo
@@ -57,6 +61,8 @@ cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the she
 	@scripts/install-packages cluster
 	$(CARGO) build --quiet $(LOCKED) -p cnm-tests --example cluster
 	@CNM_TEST_BIN=bin "$(OUT)/debug/examples/cluster" $(OPTIONS) $(N)
+
+##@ Test
 
 test: all ## run the tests, except those that take long (root); installs missing Debian packages
 	@scripts/install-packages test
@@ -112,6 +118,12 @@ mutants-netfilter: ## list small changes of crates/netfilter that its tests do n
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
 	$(CARGO) mutants --package netfilter --test-package netfilter --jobs 2 --output "$(OUT)" $(OPTIONS)
 
+fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz)
+	@# The resolver has no unsafe code. Without a sanitizer, the stable toolchain is enough.
+	$(CARGO) fuzz run --fuzz-dir resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
+
+##@ Measure
+
 bench: all ## compare the speed with the reference plugins (root); writes target/bench.json
 	@scripts/install-packages bench
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
@@ -139,15 +151,15 @@ bench-docker: all ## compare our overlay with that of Docker's Swarm (root)
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
 
-fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz)
-	@# The resolver has no unsafe code. Without a sanitizer, the stable toolchain is enough.
-	$(CARGO) fuzz run --fuzz-dir resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
+##@ Check
 
 check: ## run rustfmt, clippy and rustdoc, and look for import cycles and long comment lines; warnings are errors
 	$(CARGO) fmt --all --check
 	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
+
+##@ Package and install
 
 deb: all ## create the Debian package in target/debian/
 	@scripts/install-packages deb
@@ -159,9 +171,11 @@ install: ## install or upgrade the plugins and cnm-resolver in PREFIX=/opt/cni/b
 		$(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
 	@echo "For Docker, run: systemctl enable --now cnm-overlay.socket"
 
+##@ Other
+
 clean: ## delete all build results
 	$(CARGO) clean
 	rm -rf bin
 
 help: ## list all targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/make \1\t\2/p' Makefile | expand -t 24
+	@sed -n -e 's/^##@ \(.*\)/\n\1:/p' -e 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
