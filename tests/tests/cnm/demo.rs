@@ -1,4 +1,4 @@
-//! The demonstrations in `demo`, and the commands in `README.md`.
+//! The demonstrations in `demo`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,8 +7,6 @@ use std::process::Command;
 
 use cnm_tests::Plugins;
 use tempfile::TempDir;
-
-use crate::test_host::TestHost;
 
 /// Creates a folder like `bin`, with the plugins under test and `cnm`.
 fn create_bin() -> TempDir {
@@ -36,25 +34,6 @@ fn run_demo(name: &str) -> String {
     assert!(output.status.success() && text.ends_with("all checks passed\n"), "{text}{stderr}");
     assert_eq!(stderr, "", "{text}");
     text
-}
-
-/// Runs the commands under "By hand". Afterwards, `bridge` must still be the program of iproute2, not the plugin.
-#[test]
-fn the_commands_in_the_readme_work() {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let readme = fs::read_to_string(project.join("README.md")).unwrap();
-    let (_, rest) = readme.split_once("By hand:\n\n```sh\n").unwrap();
-    let (commands, _) = rest.split_once("```").unwrap();
-    let (host, bin) = (TestHost::new(), create_bin());
-    let mut script = format!("cd {}\n", project.display());
-    for line in commands.lines().filter(|line| !line.starts_with("make ")) {
-        script.push_str(&format!("{line}\n").replace("$PWD/bin", bin.path().to_str().unwrap()));
-        script.push_str("test $? = 0 || exit 1\n");
-    }
-    script.push_str("bridge link\n");
-    host.write_file("/run/by-hand", script);
-    host.run("sh /run/by-hand");
-    assert!(host.links().iter().all(|link| link.name == "lo"), "the last command removes the bridge");
 }
 
 #[test]

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use cnm_tests::Host;
 
+use crate::test_host::TestHost;
+
 fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -48,6 +50,37 @@ fn each_key_of_a_plugin_is_on_its_page() {
         missing.extend(unlisted.map(|key| format!("{plugin}: {key}")));
     }
     assert_eq!(missing, Vec::<String>::new());
+}
+
+/// The help of a command such as `cnm cluster`, and of all commands below it, each with a heading.
+fn help_sections(host: &TestHost, command: &str) -> String {
+    let help = host.cnm(&format!("{} --help", command.trim_start_matches("cnm")));
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    let level = if command.split(' ').count() > 2 { "###" } else { "##" };
+    let mut text = format!("\n{level} {command}\n\n```text\n{}\n```\n", lines.join("\n"));
+
+    let list = lines.iter().skip_while(|line| **line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    // A long description continues in a line with a deeper indentation.
+    let names = list.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
+    // The commands of `cnm network` are also commands of `cnm`.
+    for name in names.filter(|name| !["help", "network"].contains(name)) {
+        text += &help_sections(host, &format!("{command} {name}"));
+    }
+    text
+}
+
+#[test]
+fn the_page_of_the_command_has_the_help_of_all_commands() {
+    const PAGE: &str = "docs/reference/cli.md";
+    let page = read(PAGE);
+    let (introduction, _) = page.split_once("\n## cnm\n").expect("the first section");
+    let expected = introduction.to_owned() + &help_sections(&TestHost::new(), "cnm");
+    assert!(expected.contains("\n### cnm cluster join\n"), "{expected}");
+
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(project().join(PAGE), &expected).expect("write the page");
+    }
+    assert!(read(PAGE) == expected, "{PAGE} differs from the help; run this test with UPDATE_GOLDEN=1");
 }
 
 #[test]

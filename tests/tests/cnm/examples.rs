@@ -137,14 +137,21 @@ fn no_example_causes_a_warning_about_unknown_keys() {
 }
 
 #[test]
-fn every_key_of_the_examples_is_in_the_readme() {
-    let text = fs::read_to_string(folder().join("README.md")).unwrap();
+fn every_example_is_listed_and_its_keys_are_in_the_reference() {
+    let list = fs::read_to_string(folder().join("README.md")).unwrap();
+    let page = |name: &str| fs::read_to_string(folder().join(format!("../docs/reference/plugins/{name}.md"))).unwrap();
     for file in examples() {
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
-        assert!(text.contains(&format!("{name})")), "{name} is not in the table");
+        assert!(list.contains(&format!("{name})")), "{name} is not in the table");
+
         for plugin in parse(&file)["plugins"].as_array().unwrap() {
+            let kind = plugin["type"].as_str().unwrap();
+            let mut text = page("README") + &page(kind);
+            if kind == "vxlan-overlay" {
+                text += &page("bridge");
+            }
             for key in plugin.as_object().unwrap().keys() {
-                assert!(text.contains(&format!("`{key}")), "{name}: the key {key} is not explained");
+                assert!(text.contains(&format!("`{key}`")), "{name}: the key {key} is not explained");
             }
         }
     }

@@ -75,6 +75,8 @@ pub(crate) fn compare(reference: &Plugins) {
     let folder = fs::read_dir(reference.folder()).expect("read the folder of the reference plugins");
     let mut kinds: Vec<String> =
         folder.map(|entry| entry.expect("read the folder").file_name().into_string().expect("UTF-8")).collect();
+    // Debian's containerd installs this plugin of its own tests in the same directory.
+    kinds.retain(|kind| kind != "cni-bridge-fp");
     kinds.sort();
     // The plugin `loopback` has no keys of its own: all names in it belong to the library of all.
     let common = names_in(&reference.program("loopback"));

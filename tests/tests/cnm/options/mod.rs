@@ -1,7 +1,7 @@
 //! Every option of `docker network create` and `connect`, of `podman network create` and `connect`, and of their
 //! network drivers.
 //!
-//! Each works, which a function here shows by its effect, or docs/options.md says why not. The folder `names` has the
+//! Each works, which a function here shows by its effect, or docs/reference/network-options.md says why not. The folder `names` has the
 //! lists of options of the programs and their drivers.
 
 mod connect;
@@ -143,7 +143,7 @@ fn every_option_of_docker_and_podman_has_a_case() {
 /// Runs all cases that need no special kernel.
 #[track_caller]
 fn check_all(cases: &[Case]) {
-    let documentation = include_str!("../../../../docs/options.md");
+    let documentation = include_str!("../../../../docs/reference/network-options.md");
     let host = TestHost::new();
     let _one = host.sandbox("one");
     for (names, here) in cases {
@@ -161,7 +161,9 @@ fn check_all(cases: &[Case]) {
                 );
                 for name in *names {
                     let row = documentation.lines().find(|line| line.contains(&format!("`{name}`")));
-                    let row = row.unwrap_or_else(|| panic!("docs/options.md does not have {name}")).replace('`', "");
+                    let row = row
+                        .unwrap_or_else(|| panic!("docs/reference/network-options.md does not have {name}"))
+                        .replace('`', "");
                     assert!(row.to_lowercase().contains(&instead.to_lowercase()), "{name}: {row}");
                 }
             }

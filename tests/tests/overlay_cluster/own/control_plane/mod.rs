@@ -6,6 +6,7 @@ mod containers;
 mod distance;
 mod firewalls;
 mod frr;
+mod getting_started;
 mod healing;
 mod host_changes;
 pub(super) mod ingress;
