@@ -68,7 +68,7 @@ test: all ## run the tests, except those that take long (root); installs missing
 	@scripts/install-packages test
 	scripts/test $(LOCKED)
 
-test-all: ## run all tests (root)
+test-all: ## run all tests except test-podman6 and test-reference (root)
 	@scripts/install-packages test-vm
 	@# The root folders are created during the build, because each of the two often uses only one processor.
 	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done) & roots=$$!; \
@@ -153,8 +153,11 @@ bench-docker: all ## compare our overlay with that of Docker's Swarm (root)
 
 ##@ Check
 
-check: ## run rustfmt, clippy and rustdoc, and look for import cycles and long comment lines; warnings are errors
+check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, and look for import cycles; warnings are errors
 	$(CARGO) fmt --all --check
+	scripts/check-shell
+	scripts/tool actionlint .github/workflows/ci.yml
+	scripts/check-dependencies
 	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
