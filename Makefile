@@ -146,7 +146,7 @@ bench-encryption: all ## compare overlays with and without encryption, in a virt
 	@echo "CNM_TEST_BIN='$$CNM_TEST_BIN' '$(abspath $(OUT))/debug/examples/bench-encryption'" >"$(OUT)/vm/bench/command"
 	@scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
 
-bench-docker: all ## compare our overlay with that of Docker's Swarm (root)
+bench-docker: all ## compare cnm's overlay with that of Docker's Swarm (root)
 	@scripts/install-packages test
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
