@@ -56,7 +56,7 @@ pub(crate) struct RepairArguments {
     /// Only print what is missing or different
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
-    /// Check no container, only make this host publish the ports of overlays with the option ingress, and forget those
+    /// Check no container, only make this host take part in the overlays with ingress or podNetwork, and forget those
     /// that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,

@@ -142,7 +142,7 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     let join = driver.join(&owner(CONTAINER_ID), NETNS, lease)?;
     let mut text = String::new();
     write_section(&mut text, "network", &driver.network().resources);
-    writeln!(text, "endpoint's link\n  {:?}", endpoint.link).unwrap();
+    write_section(&mut text, "endpoint's link", &[&endpoint.link]);
     write_section(&mut text, "endpoint", &endpoint.resources);
     write_section(&mut text, "network, with the lease", &join.network);
     write_section(&mut text, "endpoint, with the lease", &join.endpoint);
@@ -203,9 +203,9 @@ fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKern
 fn write_section<T: Debug>(text: &mut String, title: &str, resources: &[T]) {
     writeln!(text, "{title}").unwrap();
     for resource in resources {
-        // Few routes have these fields.
+        // Few routes and links have these fields.
         let line = format!("{resource:?}").replace(" onlink: false,", "").replace(" source: None, link", " link");
-        writeln!(text, "  {line}").unwrap();
+        writeln!(text, "  {}", line.replace(" nf_call_iptables: false,", "")).unwrap();
     }
 }
 

@@ -88,6 +88,7 @@ pub(crate) struct Device {
     /// The event that last brought it up.
     pub(crate) up_since: u32,
     pub(crate) promisc: bool,
+    pub(crate) nf_call_iptables: bool,
     pub(crate) allmulti: bool,
     pub(crate) txqlen: u32,
     pub(crate) qdiscs: Qdiscs,
@@ -120,6 +121,7 @@ impl Device {
             up: false,
             up_since: 0,
             promisc: false,
+            nf_call_iptables: false,
             allmulti: false,
             txqlen,
             qdiscs: Qdiscs::default(),

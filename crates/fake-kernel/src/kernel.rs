@@ -34,6 +34,7 @@ impl FakeKernel {
                 state.set_up(ns, index, *up);
                 Ok(())
             }),
+            Change::NfCallIptables(name) => state.device_by_name(ns, name).map(|device| device.nf_call_iptables = true),
             Change::Promisc(name, on) => state.set_promisc(ns, name, *on),
             Change::AllMulticast(name, on) => state.set_all_multicast(ns, name, *on),
             Change::QueueLength(name, size) => state.set_queue_length(ns, name, *size),
@@ -113,6 +114,7 @@ impl FakeKernel {
             group: device.group,
             up: device.up,
             promisc: device.promisc,
+            nf_call_iptables: device.nf_call_iptables,
             allmulti: device.allmulti,
             txqlen: device.txqlen,
             operstate: self.state.operstate(device),

@@ -125,6 +125,9 @@ impl FakeKernel {
         if device.up {
             text += " up";
         }
+        if device.nf_call_iptables {
+            text += " nf_call_iptables";
+        }
         if device.promisc {
             text += " promisc";
         }

@@ -63,6 +63,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(unusable),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
         Need::ForSome(need) => check_need(kernel, *need).map_err(limited),
+        Need::BridgeNetfilter => check_bridge_netfilter(kernel),
         Need::DnsServer => kernel.dns_server().usable().map_err(unusable),
         Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(unusable),
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
@@ -116,6 +117,16 @@ fn check_bridge(kernel: &mut dyn Kernel, name: &str, vlan_filtering: bool) -> Re
         }
         Some(_) => Err(unusable(format!("{name:?} already exists but is not a bridge"))),
     }
+}
+
+/// Checks whether the module `br_netfilter` is loaded, which has this sysctl.
+fn check_bridge_netfilter(kernel: &mut dyn Kernel) -> Result<(), Error> {
+    if kernel.sysctl(Netns::Host, "net/bridge/bridge-nf-call-iptables")?.is_some() {
+        return Ok(());
+    }
+    let msg = "the kernel module br_netfilter is not loaded, so services and network policies do not work";
+    Err(Error::new(Code::LimitedConnectivity, msg)
+        .with_details("run on the host: modprobe br_netfilter; echo br_netfilter >/etc/modules-load.d/cnm.conf"))
 }
 
 /// Checks whether the kernel can create the links that ADD creates: those of the network, and that of an endpoint.

@@ -85,6 +85,7 @@ fn link_of(change: &Change) -> Option<&LinkName> {
     match change {
         Change::Up(link, _)
         | Change::Promisc(link, _)
+        | Change::NfCallIptables(link)
         | Change::AllMulticast(link, _)
         | Change::QueueLength(link, _)
         | Change::Mac(link, _)
@@ -125,6 +126,7 @@ const fn deletes_links(change: &Change) -> bool {
 fn encode(batch: &mut Batch, change: &Change, index: u32) {
     match change {
         Change::Up(_, on) => link::set_flag(batch, index, IFF_UP, *on),
+        Change::NfCallIptables(_) => link::set_nf_call_iptables(batch, index),
         Change::Promisc(_, on) => link::set_flag(batch, index, IFF_PROMISC, *on),
         Change::AllMulticast(_, on) => link::set_flag(batch, index, IFF_ALLMULTI, *on),
         Change::QueueLength(_, packets) => link::set(batch, index, IFLA_TXQLEN, &packets.to_ne_bytes()),

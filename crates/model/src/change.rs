@@ -11,6 +11,8 @@ pub enum Change {
     Up(LinkName, bool),
     /// `IFF_PROMISC`.
     Promisc(LinkName, bool),
+    /// Sets [`Link::nf_call_iptables`](crate::Link::nf_call_iptables) of a bridge.
+    NfCallIptables(LinkName),
     /// `IFF_ALLMULTI`.
     AllMulticast(LinkName, bool),
     /// `IFLA_TXQLEN`, packets.
@@ -84,6 +86,7 @@ impl fmt::Display for Change {
             Self::Up(name, true) => write!(f, "bring {name} up"),
             Self::Up(name, false) => write!(f, "bring {name} down"),
             Self::Promisc(name, on) => write!(f, "switch promiscuous mode of {name} {}", switch(on)),
+            Self::NfCallIptables(name) => write!(f, "switch nf_call_iptables of {name} on"),
             Self::AllMulticast(name, on) => write!(f, "switch all-multicast mode of {name} {}", switch(on)),
             Self::QueueLength(name, size) => write!(f, "set the queue length of {name} to {size}"),
             Self::Qdisc(name, change) => write!(f, "{change} on {name}"),

@@ -36,6 +36,9 @@ pub fn compare_link(have: &Link, want: &LinkSpec, attached_to: u32) -> Result<()
     {
         return Err(format!("is not a port of {master}"));
     }
+    if want.nf_call_iptables && !have.nf_call_iptables {
+        return Err("has nf_call_iptables or nf_call_ip6tables off".into());
+    }
     if want.promisc && !have.promisc {
         return Err("is not promiscuous".into());
     }

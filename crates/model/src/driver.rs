@@ -161,6 +161,8 @@ pub enum Need {
         /// The network needs VLAN filtering.
         vlan_filtering: bool,
     },
+    /// The module `br_netfilter` is loaded (otherwise code 51).
+    BridgeNetfilter,
     /// The DNS server for the names of containers is installed.
     DnsServer,
 }

@@ -160,6 +160,9 @@ pub const FIREWALL_LAYOUT: u32 = 2;
 /// Where `overlay-agent` answers other programs of this host.
 pub const OVERLAY_AGENT_SOCKET: &str = "/run/overlay-agent.sock";
 
+/// Where `overlay-agent` answers if it runs in a pod of Kubernetes, which then need not mount all of `/run`.
+pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
+
 /// The WireGuard device that `overlay-agent` creates. Encrypted overlays send their packets by it.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 

@@ -1,4 +1,4 @@
-//! Makes a host without a container publish the ports of an overlay with `ingress`.
+//! Makes a host without a container take part in an overlay with `ingress` or `podNetwork`.
 
 use cni::json::Node;
 use cni::{Code, Error};
@@ -17,12 +17,22 @@ use crate::target::DEFAULT_IFNAME;
 
 /// Whether all hosts publish the ports of a network.
 pub fn has_ingress(network: &NetworkConfig) -> bool {
-    network.plugins.first().is_some_and(|plugin| {
-        plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag("ingress").unwrap_or_default()
-    })
+    has_overlay_flag(network, "ingress")
 }
 
-/// Calls [`join`] for the selected networks that have `ingress`, also after a failure.
+/// Whether a host needs the links and rules of a network without a container, to reach those of other hosts.
+pub fn stays(network: &NetworkConfig) -> bool {
+    has_ingress(network) || has_overlay_flag(network, "podNetwork")
+}
+
+fn has_overlay_flag(network: &NetworkConfig, key: &str) -> bool {
+    network
+        .plugins
+        .first()
+        .is_some_and(|plugin| plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag(key).unwrap_or_default())
+}
+
+/// Calls [`join`] for the selected networks that [stay](stays), also after a failure.
 ///
 /// # Errors
 /// All errors of [`join`].
@@ -36,16 +46,16 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// The networks with `ingress` that this host can join.
+/// The networks that [stay](stays), and that this host can join.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     // Without a copy, the links of a network would stay when podman removes it.
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
-    networks.retain(|network| has_ingress(network) && is_removable(network));
+    networks.retain(|network| stays(network) && is_removable(network));
     Ok(networks)
 }
 
-/// Creates what is missing of the links and rules of a network with `ingress`, so that this host publishes the ports
+/// Creates what is missing of the links and rules of a network that [stays], so that this host takes part in it
 /// without a container. Does nothing if it has one, or if the network was removed since it was read.
 ///
 /// An empty sandbox is connected for a moment. The links and rules stay.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cni::{Code, Error, Request};
 use lifecycle::{Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
-use model::{Context, Isolation, Kernel, OVERLAY_AGENT_SOCKET, Owner};
+use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
 
 use crate::delegate::refuse_to_be_ipam;
 
@@ -42,7 +42,8 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If it does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(question: &str) -> io::Result<String> {
-    let mut socket = UnixStream::connect(OVERLAY_AGENT_SOCKET)?;
+    let mut socket = UnixStream::connect(OVERLAY_AGENT_SOCKET)
+        .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
     socket.set_read_timeout(Some(OVERLAY_AGENT_TIMEOUT))?;
     socket.set_write_timeout(Some(OVERLAY_AGENT_TIMEOUT))?;
     socket.write_all(format!("{question}\n").as_bytes())?;

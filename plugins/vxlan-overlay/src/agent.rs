@@ -24,6 +24,7 @@ pub(crate) struct Check<'a> {
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
     pub(crate) ingress: bool,
+    pub(crate) pod_network: bool,
     pub(crate) subnets: Option<&'a Subnets>,
 }
 
@@ -39,13 +40,18 @@ impl Check<'_> {
     /// Lets the agent check the network, and asks for the host subnets, before a container gets an address.
     ///
     /// ADD also works without the agent, if this host has its host subnets already: containers of this host reach each
-    /// other, and the other hosts learn about them when the agent is started.
+    /// other, and the other hosts learn about them when the agent is started. A pod is refused instead: it would be
+    /// ready, and get connections of services that do not arrive.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
         let response = (context.overlay_agent)(&self.to_json(request)?.to_string())
             .map_err(|error| error.to_string())
             .and_then(|line| Json::parse(line.as_bytes()).map_err(|error| format!("its response is invalid: {error}")));
         let response = match &response {
             Ok(response) => Node::root(response),
+            Err(reason) if self.pod_network && request.command == Command::Add => {
+                return Err(Error::new(Code::TryAgain, format!("overlay-agent does not answer: {reason}"))
+                    .with_details("other nodes would not reach the pod; it starts when the agent runs again"));
+            }
             Err(reason) => {
                 let host_subnets = self.read_saved(request, context)?;
                 report_missing_agent(request, reason)?;
@@ -98,11 +104,13 @@ impl Check<'_> {
     /// If this host has no host subnet yet, or got it so long ago that another host may have it.
     fn read_saved(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
+        let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            return Ok(None);
+            // The configuration has the ranges, but the gateway must keep the MAC address that the other hosts know.
+            return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
         }
 
-        if let Some((path, content)) = read_state_file(context, &format!("{}.json", self.vxlan.vni)) {
+        if let Some((path, content)) = file {
             if let Some(saved) = parse_saved(&content).map_err(|error| error.context(path.display().to_string()))?
                 && divided
                     .iter()

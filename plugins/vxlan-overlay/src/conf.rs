@@ -43,6 +43,8 @@ pub struct Overlay {
     claimed_gateway_mac: Option<Mac>,
     /// Ports of containers are published on every host.
     pub(crate) ingress: bool,
+    /// `podNetwork`: the containers are pods of Kubernetes.
+    pub(crate) pod_network: bool,
     /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
     pub(crate) ipv4_only: bool,
 }
@@ -114,11 +116,13 @@ impl Overlay {
             check_port(request, context, &vxlan)?;
         }
 
+        let pod_network = conf.flag("podNetwork")?;
         let division = Division {
             local,
             peers: &peers.hosts(),
             by_default: peers.control_plane().is_some(),
             is_gateway: bridge.is_gateway(),
+            pod_network,
             claimed: None,
         };
         let mut subnets = division.apply(request)?;
@@ -131,7 +135,15 @@ impl Overlay {
         let sender_devices = match peers.control_plane() {
             Some(ControlPlane::OverlayAgent) => {
                 let encrypted = underlay_conf.encrypted;
-                let check = Check { vxlan: &vxlan, local_source, mtu, encrypted, ingress, subnets: subnets.as_ref() };
+                let check = Check {
+                    vxlan: &vxlan,
+                    local_source,
+                    mtu,
+                    encrypted,
+                    ingress,
+                    pod_network,
+                    subnets: subnets.as_ref(),
+                };
                 let response = check.ask(request, context)?;
                 if let Some(claimed) = &response.host_subnets {
                     subnets = Division { claimed: Some(claimed), ..division }.apply(request)?;
@@ -160,6 +172,7 @@ impl Overlay {
             subnets,
             claimed_gateway_mac,
             ingress,
+            pod_network,
             ipv4_only: request.runtime_config()?.map_or(Ok(false), |node| node.flag("ipv4Only"))?,
         })
     }
@@ -183,6 +196,7 @@ impl Overlay {
             subnets: None,
             claimed_gateway_mac: None,
             ingress: request.conf().flag("ingress").unwrap_or_default(),
+            pod_network: request.conf().flag("podNetwork").unwrap_or_default(),
             ipv4_only: false,
         }
     }

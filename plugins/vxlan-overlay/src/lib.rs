@@ -24,7 +24,7 @@ use model::{
 };
 
 /// The keys that `bridge` does not have.
-const OWN_KEYS: [&str; 12] = [
+const OWN_KEYS: [&str; 13] = [
     "ipam.hostPrefix",
     "vni",
     "port",
@@ -37,6 +37,7 @@ const OWN_KEYS: [&str; 12] = [
     "fdb",
     "neighbours",
     "ingress",
+    "podNetwork",
 ];
 
 /// Those of `bridge`, then those of the overlay.
@@ -70,6 +71,8 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
                    24 for a /16 subnet; otherwise no host subnets
   ingress          true: ports that containers publish answer on every host that takes part in the network. The entry of
                    portmap needs this key, too
+  podNetwork       true for the pods of Kubernetes: the network stays without containers, its frames pass the firewall
+                   rules of the host, and ADD fails while overlay-agent does not answer
   mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)
 With isGateway, each host is the gateway of its containers, with the first address of its host subnet. The bridge and
 the VXLAN device are deleted with the last container.";
@@ -95,6 +98,8 @@ the VXLAN device are deleted with the last container.";
                 // Another network of this host may have the same subnet. Without arp_ignore the host would answer ARP
                 // requests on this bridge for its address on the other one.
                 bridge.initial_sysctls.push((format!("net/ipv4/conf/{}/arp_ignore", bridge.name), "1".to_owned()));
+                // The response of a service must get the service's address again, also if the bridge forwards it.
+                bridge.nf_call_iptables = self.pod_network;
                 if self.bridge.is_gateway() {
                     bridge.mac = Some(self.gateway_mac());
                 }
@@ -131,7 +136,7 @@ the VXLAN device are deleted with the last container.";
         // The VXLAN device is brought up last. If it is up, another process has finished configuring it.
         network.resources.push(SharedResource::Up { link: name });
         // The host sends connections to the containers of others.
-        Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress, ..network }
+        Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress || self.pod_network, ..network }
     }
 
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
@@ -179,7 +184,8 @@ the VXLAN device are deleted with the last container.";
     fn needs(&self) -> Vec<Need> {
         let parent = self.underlay.clone().map(Need::Parent);
         let overlay = [Need::NotDown(self.device()), Need::Firewall(Backend::Nftables)];
-        parent.into_iter().chain(overlay).chain(self.bridge.needs()).collect()
+        let services = self.pod_network.then_some(Need::BridgeNetfilter);
+        parent.into_iter().chain(overlay).chain(self.bridge.needs()).chain(services).collect()
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) struct Division<'a> {
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
+    /// Whether a range may be the `podCIDR` of a node.
+    pub(crate) pod_network: bool,
     /// The host subnets. `None`: its tunnel address selects them.
     pub(crate) claimed: Option<&'a HostSubnets>,
 }
@@ -100,7 +102,10 @@ impl Division<'_> {
             if self.by_default {
                 // Another host may have the same range, because `cnm network create --ip-range` was run on both.
                 let (first, last) = (start.unwrap_or(subnet.network()), end.unwrap_or(subnet.broadcast()));
-                subnets.host.extend(subnets_of_range(first, last));
+                match subnet_with_addresses(first, last).filter(|_| self.pod_network) {
+                    Some(pod_cidr) => subnets.host.push(pod_cidr),
+                    None => subnets.host.extend(subnets_of_range(first, last)),
+                }
             }
             return Ok(vec![range_conf(subnet, start, end, gateway.or(own_gateway))]);
         }
@@ -176,6 +181,13 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
+/// The subnet in which containers can have exactly the addresses of a range. [`subnets_of_range`] would need 126
+/// subnets for a /64, which all hosts would have to exchange.
+fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
+    let mut subnets = (0..=128).map_while(|prefix| IpNet::new(first, prefix).ok()).map(|subnet| subnet.trunc());
+    subnets.find(|subnet| first_address(*subnet) == Some(first) && last_address(*subnet) == last)
+}
+
 /// The ranges of a host subnet without the addresses that containers on other hosts have. They have moved there, or
 /// another host had the same host subnet.
 fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
@@ -225,6 +237,14 @@ fn range_conf(subnet: IpNet, start: Option<IpAddr>, end: Option<IpAddr>, gateway
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_range_of_a_pod_cidr_is_one_subnet() {
+        let subnet = |first: &str, last: &str| subnet_with_addresses(first.parse().unwrap(), last.parse().unwrap());
+        assert_eq!(subnet("10.244.3.1", "10.244.3.254"), "10.244.3.0/24".parse().ok());
+        assert_eq!(subnet("fd00:0:0:3::1", "fd00:0:0:3:ffff:ffff:ffff:ffff"), "fd00:0:0:3::/64".parse().ok());
+        assert_eq!(subnet("10.244.3.1", "10.244.3.200"), None);
+    }
 
     #[test]
     fn addresses_of_containers_on_other_hosts_are_left_out() {

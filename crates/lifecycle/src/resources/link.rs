@@ -30,6 +30,9 @@ pub(super) fn ensure(
     if spec.promisc && !link.promisc {
         session.apply(Netns::Host, Change::Promisc(LinkName::Index(link.index), true))?;
     }
+    if spec.nf_call_iptables && !link.nf_call_iptables {
+        session.apply(Netns::Host, Change::NfCallIptables(LinkName::Index(link.index)))?;
+    }
     if let Some(mac) = spec.mac.filter(|&mac| link.mac != Some(mac)) {
         change_mac(session, spec, &link, mac)?;
     }
@@ -82,7 +85,7 @@ fn check_usable(
             .with_details("give each network devices of its own, or remove the other network first"));
     }
 
-    let created = LinkSpec { up: false, promisc: false, mac: None, ..spec.clone() };
+    let created = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
     compare_link(link, &created, index_of_attached(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
 }

@@ -35,6 +35,12 @@ fn the_ipam_plugin_must_have_a_free_address() {
     lifecycle::Verbs::new(&driver, Some(&driver)).status(&mut FakeKernel::new(), Problems::OfAdd).unwrap();
 }
 
+#[test]
+fn a_missing_br_netfilter_limits_the_connectivity() {
+    let (code, msg) = refusal(&FakeKernel::new(), Need::BridgeNetfilter);
+    assert!(code == Code::LimitedConnectivity && msg.contains("br_netfilter is not loaded"), "{msg}");
+}
+
 /// containerd reports the whole node as not ready after every error.
 #[test]
 fn runtimes_learn_only_what_would_make_add_fail() {

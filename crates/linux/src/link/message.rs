@@ -19,6 +19,8 @@ use crate::rtnetlink::{AF_INET, AF_INET6};
 /// Length of `struct ifinfomsg`.
 const HEADER: usize = 16;
 
+/// `IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`.
+const IFLA_BR_NF_CALL: [u16; 2] = [36, 37];
 const VETH_INFO_PEER: u16 = 1;
 pub(super) const IFLA_BRPORT_MODE: u16 = 4;
 pub(super) const IFLA_BRPORT_LEARNING: u16 = 8;
@@ -131,6 +133,15 @@ pub fn set_tunnel_address(batch: &mut Batch, index: u32, address: IpAddr) {
     });
 }
 
+/// Lets the frames that the bridge `index` forwards pass the firewall rules of IPv4 and IPv6.
+pub(crate) fn set_nf_call_iptables(batch: &mut Batch, index: u32) {
+    batch.message(RTM_NEWLINK, flags::ACK, &header(0, index, 0, 0));
+    batch.nest(IFLA_LINKINFO, |info| {
+        info.text(IFLA_INFO_KIND, "bridge");
+        info.nest(IFLA_INFO_DATA, |data| IFLA_BR_NF_CALL.into_iter().for_each(|switch| data.u8(switch, 1)));
+    });
+}
+
 /// Renames the link `index`, which must be down.
 pub(crate) fn rename(batch: &mut Batch, index: u32, name: &str) {
     batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
@@ -239,6 +250,10 @@ fn parse_info(link: &mut Link, info: &[u8]) {
         link.kind = kind::parse(name, info.find(IFLA_INFO_DATA));
         if let (LinkKind::Vxlan(_), Some(data)) = (&link.kind, info.find(IFLA_INFO_DATA)) {
             link.has_exclusive_port = vxlan::has_exclusive_port(Attributes::inside(data));
+        }
+        if let (LinkKind::Bridge { .. }, Some(data)) = (&link.kind, info.find(IFLA_INFO_DATA)) {
+            let is_on = |switch| Attributes::inside(data).find(switch).is_some_and(|value| value == [1]);
+            link.nf_call_iptables = IFLA_BR_NF_CALL.into_iter().all(is_on);
         }
     }
     if info.find(IFLA_INFO_SLAVE_KIND).map(read_text).as_deref() == Some("bridge")

@@ -19,7 +19,9 @@ pub use alternative_name::add_alternative_name;
 pub(crate) use create::create;
 pub(crate) use list::{exist_only_of_kind, get, group_exists, list};
 pub use message::set_tunnel_address;
-pub(crate) use message::{delete, delete_group, parse as parse_link, rename, set, set_arp_notify, set_flag};
+pub(crate) use message::{
+    delete, delete_group, parse as parse_link, rename, set, set_arp_notify, set_flag, set_nf_call_iptables,
+};
 pub(crate) use move_link::move_link;
 pub(crate) use other_netns::{delete_in_other_netns, find_in_other_netns};
 pub(crate) use wait_up::wait_up;

@@ -48,6 +48,8 @@ pub struct LinkSpec {
     pub up: bool,
     /// `IFF_PROMISC`.
     pub promisc: bool,
+    /// See [`Link::nf_call_iptables`]. It is set after the link is created.
+    pub nf_call_iptables: bool,
     /// Sysctls that are set once, right after the link is created: (path below `/proc/sys`, value). Those that the
     /// kernel does not have are ignored, for example if IPv6 is disabled.
     pub initial_sysctls: Vec<(String, String)>,
@@ -145,6 +147,9 @@ pub struct Link {
     pub up: bool,
     /// `IFF_PROMISC`, set by a program. A bridge makes its ports promiscuous without this flag.
     pub promisc: bool,
+    /// The frames that a bridge forwards pass the firewall rules of IPv4 and IPv6, whatever the sysctls of
+    /// `br_netfilter` say (`IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`).
+    pub nf_call_iptables: bool,
     /// `IFF_ALLMULTI`, set by a program.
     pub allmulti: bool,
     /// `IFLA_TXQLEN`: length of the transmit queue, packets.

@@ -26,6 +26,8 @@ pub(crate) enum Change {
     Append(&'static str, String, Rule),
     /// Adds a rule at the beginning of a chain.
     Insert(&'static str, String, Rule),
+    /// Adds a rule after `previous`, which has the `number` in its chain, counted from 1.
+    InsertAfter { table: &'static str, previous: ListedRule, number: usize, rule: Rule },
     /// Deletes a rule.
     Delete(&'static str, ListedRule),
 }
@@ -35,6 +37,7 @@ impl Change {
         match self {
             Self::CreateChain(table, _) | Self::Flush(table, _) | Self::DeleteChain(table, _) => table,
             Self::Append(table, ..) | Self::Insert(table, ..) | Self::Delete(table, _) => table,
+            Self::InsertAfter { table, .. } => table,
         }
     }
 
@@ -46,6 +49,7 @@ impl Change {
             Self::DeleteChain(_, chain) => format!("-F {chain}\n-X {chain}\n"),
             Self::Append(_, chain, rule) => format!("-A {chain}{rule}\n"),
             Self::Insert(_, chain, rule) => format!("-I {chain} 1{rule}\n"),
+            Self::InsertAfter { previous, number, rule, .. } => format!("-I {} {}{rule}\n", previous.chain, number + 1),
             Self::Delete(_, listed) => format!("-D {}{}\n", listed.chain, listed.rule),
         }
     }

@@ -13,7 +13,7 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
 use crate::iptables::rule::{Rule, Target, comment, quote};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all};
+use crate::iptables::tables::{Iptables, Place, RequiredRule, Tables, change_all};
 use crate::wire::{Answer, Nft, Question, Verdict};
 
 pub(super) const FILTER: &str = "filter";
@@ -25,9 +25,12 @@ const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
 /// The rules that lead to `CNI-FORWARD`, and from there to the administrator's chain.
 pub(super) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
+    let jump = RequiredRule::first(FILTER, FORWARD, &format!("{} -j {CNI_FORWARD}", comment(CNI_FORWARD_COMMENT)));
     [
         RequiredRule::first(FILTER, CNI_FORWARD, &format!("{} -j {admin}", comment(ADMIN_COMMENT))),
-        RequiredRule::first(FILTER, FORWARD, &format!("{} -j {CNI_FORWARD}", comment(CNI_FORWARD_COMMENT))),
+        // kube-proxy refuses connections to services without pods, and kube-router those that a policy forbids. The end
+        // of the chain would not do: its last rule may refuse all packets.
+        RequiredRule { place: Place::AfterJumpsTo("KUBE-"), ..jump },
     ]
 }
 

@@ -20,7 +20,7 @@ use model::{Family, Hairpin, KernelError, Owner, Protocol, Publication, Publishe
 
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment, comment_with_ellipsis, quote};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_programs};
+use crate::iptables::tables::{Iptables, Place, RequiredRule, Tables, change_all, find_programs};
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::Nft;
 
@@ -186,18 +186,19 @@ impl<'a> Planner<'a> {
         rules.extend(self.own_rules());
         // Packets from outside get to the first jump.
         let first = has_default_route && !others.redirections.is_empty() && !others.have_default_route;
-        rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { first, ..jump }));
+        let place = if first { Place::First } else { Place::Last };
+        rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
             let from_device = others.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
-            let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, first, rule: jump.rule };
+            let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
             rules.extend(from_device.map(again));
         }
         let is_one_of_several = !others.redirections.is_empty() || !has_default_route;
         if let Some(device) = self.publication.device.as_ref().filter(|_| is_one_of_several) {
             let in_interface = Some(Condition { not: false, value: device.clone() });
             let from_device = |jump: RequiredRule| RequiredRule {
-                first: true,
+                place: Place::First,
                 rule: Rule { in_interface: in_interface.clone(), ..jump.rule },
                 ..jump
             };

@@ -99,6 +99,9 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
             Change::DeleteChain(_, chain) => steps.push(Step::DeleteChain(table, chain.clone())),
             Change::Append(_, chain, rule) => steps.push(Step::AddRule(table, chain.clone(), translate(rule)?)),
             Change::Insert(_, chain, rule) => steps.push(Step::InsertRule(table, chain.clone(), translate(rule)?)),
+            Change::InsertAfter { previous, rule, .. } => {
+                steps.push(Step::AddRuleAfter(table, previous.chain.clone(), previous.handle, translate(rule)?));
+            }
             Change::Delete(_, listed) => steps.push(Step::DeleteRule(table, listed.chain.clone(), listed.handle)),
         }
     }

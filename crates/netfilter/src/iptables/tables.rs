@@ -22,25 +22,33 @@ use crate::iptables::programs::{Program, Variant, with_rules};
 use crate::iptables::rule::{Rule, Target};
 use crate::wire::{Answer, Nft, Question};
 
+/// Where in its chain a missing rule is added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    First,
+    Last,
+    /// After the last jump to a chain whose name has this prefix. First if there is none.
+    AfterJumpsTo(&'static str),
+}
+
 /// A rule that should exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequiredRule {
     pub(crate) table: &'static str,
     pub(crate) chain: String,
-    /// Whether it is added at the beginning of the chain, not at the end.
-    pub(crate) first: bool,
+    pub(crate) place: Place,
     pub(crate) rule: Rule,
 }
 
 impl RequiredRule {
     /// A rule that is added at the beginning of a chain. `rule` is the text after the chain's name.
     pub(crate) fn first(table: &'static str, chain: &str, rule: &str) -> Self {
-        Self { table, chain: chain.to_owned(), first: true, rule: Rule::parse(rule) }
+        Self { table, chain: chain.to_owned(), place: Place::First, rule: Rule::parse(rule) }
     }
 
     /// A rule that is added at the end of a chain. `rule` is the text after the chain's name.
     pub(crate) fn last(table: &'static str, chain: &str, rule: &str) -> Self {
-        Self { first: false, ..Self::first(table, chain, rule) }
+        Self { place: Place::Last, ..Self::first(table, chain, rule) }
     }
 }
 
@@ -158,16 +166,34 @@ impl<'a> Tables<'a> {
     pub(crate) fn create(&mut self, rules: Vec<RequiredRule>) -> Result<Vec<Change>, KernelError> {
         let mut changes = Vec::new();
         let mut checked = HashSet::new();
-        for RequiredRule { table, chain, first, rule } in rules {
+        for RequiredRule { table, chain, place, rule } in rules {
             for name in [Some(&*chain), rule.jump()].into_iter().flatten() {
                 let is_new = hook(table, name).is_none() && checked.insert((table, name.to_owned()));
                 if is_new && !self.has_chain(table, name)? {
                     changes.push(Change::CreateChain(table, name.to_owned()));
                 }
             }
-            changes.push(if first { Change::Insert } else { Change::Append }(table, chain, rule));
+            changes.push(match place {
+                Place::First => Change::Insert(table, chain, rule),
+                Place::Last => Change::Append(table, chain, rule),
+                Place::AfterJumpsTo(prefix) => match self.last_jump(table, &chain, prefix)? {
+                    Some((number, previous)) => Change::InsertAfter { table, previous, number, rule },
+                    None => Change::Insert(table, chain, rule),
+                },
+            });
         }
         Ok(changes)
+    }
+
+    /// The last rule of a chain that jumps to one whose name has a prefix, and its number, counted from 1.
+    fn last_jump(
+        &mut self,
+        table: &'static str,
+        chain: &str,
+        prefix: &str,
+    ) -> Result<Option<(usize, ListedRule)>, KernelError> {
+        let numbered = (1..).zip(self.rules(table, chain, &|_| true)?);
+        Ok(numbered.filter(|(_, listed)| listed.rule.jump().is_some_and(|to| to.starts_with(prefix))).last())
     }
 
     /// The rules that jump to a chain. By netlink only the chains `from` are searched, because a whole table can be

@@ -32,6 +32,8 @@ pub(crate) enum Step {
     AddRule(Table, String, Rule),
     /// Adds a rule at the beginning of a chain.
     InsertRule(Table, String, Rule),
+    /// Adds a rule after the one with a handle.
+    AddRuleAfter(Table, String, u64, Rule),
     /// Adds an element. Fails if its key exists with another value.
     AddElement(Element),
     /// Deletes an element by its key.
@@ -55,7 +57,9 @@ impl Step {
             Self::AddChain(table, ..) => (MessageType::NewChain, NEW, *table),
             Self::EnsureChain(table, _) => (MessageType::NewChain, flags::CREATE, *table),
             Self::DeleteChain(table, _) => (MessageType::DelChain, 0, *table),
-            Self::AddRule(table, ..) => (MessageType::NewRule, flags::CREATE | flags::APPEND, *table),
+            Self::AddRule(table, ..) | Self::AddRuleAfter(table, ..) => {
+                (MessageType::NewRule, flags::CREATE | flags::APPEND, *table)
+            }
             Self::InsertRule(table, ..) => (MessageType::NewRule, flags::CREATE, *table),
             Self::FlushChain(table, _) | Self::DeleteRule(table, ..) => (MessageType::DelRule, 0, *table),
             Self::AddElement(element) => (MessageType::NewElement, NEW, element.set.table),
@@ -80,6 +84,11 @@ impl Step {
                 batch.text(NFTA_RULE_CHAIN, chain);
                 rule.write(batch);
             }
+            Self::AddRuleAfter(_, chain, handle, rule) => {
+                batch.text(NFTA_RULE_CHAIN, chain);
+                batch.attribute(NFTA_RULE_POSITION, &handle.to_be_bytes());
+                rule.write(batch);
+            }
             Self::FlushChain(_, chain) => batch.text(NFTA_RULE_CHAIN, chain),
             Self::DeleteRule(_, chain, handle) => {
                 batch.text(NFTA_RULE_CHAIN, chain);
@@ -101,7 +110,9 @@ impl Step {
             Self::AddChain(table, name, _) | Self::EnsureChain(table, name) => {
                 format!("create chain {name} of {table}")
             }
-            Self::AddRule(table, chain, _) | Self::InsertRule(table, chain, _) => {
+            Self::AddRule(table, chain, _)
+            | Self::InsertRule(table, chain, _)
+            | Self::AddRuleAfter(table, chain, ..) => {
                 format!("add a rule to chain {chain} of {table}")
             }
             Self::AddElement(element) => format!("add element {element} to {}", element.set),

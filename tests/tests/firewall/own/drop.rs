@@ -138,3 +138,23 @@ fn an_ipv4_network_does_not_need_ip6tables() {
     call("DEL", &firewall).succeeds_silently();
     one.assert_cannot_reach(OUTSIDE[0]);
 }
+
+#[test]
+fn the_chains_of_kubernetes_come_before_the_accept_rules() {
+    for iptables in ["iptables-nft", "iptables-legacy"] {
+        let host = Host::new();
+        for chain in ["KUBE-ROUTER-FORWARD", "KUBE-SERVICES"] {
+            host.run(&format!("{iptables} -N {chain}"));
+            host.run(&format!("{iptables} -A FORWARD -m conntrack --ctstate NEW -j {chain}"));
+        }
+        host.run(&format!("{iptables} -A FORWARD -j DROP"));
+
+        let network = Network::new("web", 11);
+        let (sandbox, result) = network.attach(&host, "one");
+
+        let rules = host.run(&format!("{iptables} -S FORWARD"));
+        let targets: Vec<&str> = rules.lines().filter_map(|rule| Some(rule.split_once(" -j ")?.1)).collect();
+        assert_eq!(targets, ["KUBE-ROUTER-FORWARD", "KUBE-SERVICES", "CNI-FORWARD", "DROP"], "{iptables}");
+        host.check(&network.firewall.clone().prev_result(&result), &sandbox).succeeds_silently();
+    }
+}

@@ -26,6 +26,9 @@ impl Tables<'_> {
                     assert!(rules.iter().all(|(_, listed)| listed.rule.jump() != Some(&chain)), "{chain} is used");
                     chains.retain(|one| (one.table, one.name) != (table, &*chain));
                 }
+                Change::InsertAfter { previous, number, rule, .. } => {
+                    rules.insert(first(rules, &previous.chain) + number, (table, ListedRule { rule, ..previous }));
+                }
                 Change::Append(_, ref chain, ref rule) | Change::Insert(_, ref chain, ref rule) => {
                     let jump = rule.jump().filter(|to| !has(chains, table, to));
                     assert!(has(chains, table, chain) && jump.is_none(), "{chain} {jump:?}");

@@ -2,8 +2,8 @@
 
 use cnm_runtime_tests::messages::PortMapping;
 use cnm_runtime_tests::{Containerd, Protocol};
+use cnm_tests::Host;
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
-use cnm_tests::{Host, eventually};
 use serde_json::Value;
 
 use crate::assert_answers;
@@ -41,8 +41,8 @@ fn pods_reach_pods_nodes_and_services_on_all_nodes() {
     let _agents = Agents::start(&cluster);
     let network: Value = serde_json::from_str(NETWORK).expect("an example in JSON");
     for host in cluster.hosts() {
-        // As on each node of Kubernetes.
-        host.set_sysctl("net/bridge/bridge-nf-call-iptables", "1");
+        // The bridge has a switch of its own.
+        host.set_sysctl("net/bridge/bridge-nf-call-iptables", "0");
     }
     let nodes: Vec<Containerd<&Host>> = cluster.hosts().map(|host| Containerd::on(&**host)).collect();
     nodes.iter().for_each(|node| node.use_network(&network));
@@ -90,8 +90,6 @@ fn pods_reach_pods_nodes_and_services_on_all_nodes() {
     drop((servers, sandboxes));
     pods.into_iter().for_each(|pod| pod.delete());
     for host in cluster.hosts() {
-        eventually("the last pod is deleted, so the bridge is deleted", || {
-            if host.has_link("ov244") { Err("it is there".to_owned()) } else { Ok(()) }
-        });
+        assert!(host.has_link("ov244"), "the network stays without pods");
     }
 }
