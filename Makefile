@@ -23,6 +23,7 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb install clean help
+.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes
 
 ##@ Build
 
@@ -38,6 +39,15 @@ all: ## build all programs in bin/
 	scripts/link-plugins "$(OUT)/$$triple/small/cnm-resolver" bin cnm-resolver && \
 	scripts/link-plugins "$(OUT)/$$triple/small/overlay-agent" bin overlay-agent
 	@ls -l bin
+
+# Only the image has it.
+cnm-kubernetes:
+	@scripts/install-packages build
+	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes --features client
+	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" bin cnm-kubernetes
+
+image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
+	scripts/image "$(OUT)/cnm-image.tar" "$$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')=bin"
 
 ##@ Try it
 
@@ -56,6 +66,10 @@ demo-evpn: all ## demonstrate an overlay network whose hosts find each other by 
 demo-docker: all ## demonstrate one network for three Docker Engines, without Swarm (root)
 	@scripts/install-packages demo-docker
 	demo/docker
+
+demo-kubernetes: image ## demonstrate the pod network of a real Kubernetes cluster with three nodes (root)
+	@scripts/install-packages kubernetes
+	demo/kubernetes
 
 cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the shell removes them (root)
 	@scripts/install-packages cluster
@@ -90,6 +104,10 @@ test-docker28: all ## run the tests of Docker with version 28 or newer, which is
 	@scripts/install-packages test
 	scripts/debian-root sid
 	CNM_DOCKER_DEBIAN=sid CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes docker:: -- --test-threads 12
+
+test-kubernetes: image ## test the pod network under a real kubelet (root)
+	@scripts/install-packages kubernetes
+	tests/kubernetes/run
 
 test-deb: deb ## install the Debian package on Debian 12 and 13, and run the tests with it (root)
 	@scripts/install-packages test
@@ -151,6 +169,11 @@ bench-docker: all ## compare cnm's overlay with that of Docker's Swarm (root)
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
 
+bench-kubernetes: all ## compare the time of RunPodSandbox with the reference plugins, under a real kubelet (root)
+	@scripts/install-packages bench
+	@scripts/install-packages kubernetes
+	@benches/kubernetes
+
 ##@ Check
 
 check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, and look for import cycles; warnings are errors
@@ -160,6 +183,7 @@ check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, a
 	scripts/check-dependencies
 	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(LOCKED) -p cnm-kubernetes --features client -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 
 ##@ Package and install

@@ -1,0 +1,91 @@
+//! Runs daemons and commands, and logs the failures of steps that are repeated.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use system::log;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep_until};
+
+/// How long a new process may need until it handles SIGHUP, which would end it before.
+const START_TIME: Duration = Duration::from_secs(3);
+
+/// A daemon that may be running. It writes to the log of the container.
+pub(crate) struct Daemon {
+    command: &'static [&'static str],
+    child: Option<Child>,
+    started: Instant,
+}
+
+impl Daemon {
+    /// A stopped daemon. `command` is its binary and its arguments.
+    pub(crate) fn new(command: &'static [&'static str]) -> Self {
+        Self { command, child: None, started: Instant::now() }
+    }
+
+    /// Starts it, unless it runs.
+    pub(crate) fn start(&mut self) -> anyhow::Result<()> {
+        if self.child.is_none() {
+            let child = Command::new(self.command[0]).args(&self.command[1..]).kill_on_drop(true).spawn();
+            self.child = Some(child.with_context(|| format!("start {}", self.command[0]))?);
+            self.started = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Makes it read its configuration again, if it runs.
+    pub(crate) async fn reload(&self) {
+        sleep_until(self.started + START_TIME).await;
+        self.signal(Signal::SIGHUP);
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(id) = self.child.as_ref().and_then(Child::id) {
+            // Ignore errors: `failure` reports that it has ended.
+            let _ = kill(Pid::from_raw(id.cast_signed()), signal);
+        }
+    }
+
+    /// Ends it, and waits for that.
+    pub(crate) async fn stop(&mut self) {
+        self.signal(Signal::SIGTERM);
+        if let Some(mut child) = self.child.take() {
+            // Ignore errors: then there is no such process.
+            let _ = child.wait().await;
+        }
+    }
+
+    /// Waits until it ends by itself. kubelet then restarts the container, and counts it. Can be cancelled.
+    pub(crate) async fn failure(&mut self) -> anyhow::Error {
+        let Some(child) = &mut self.child else { return std::future::pending().await };
+        match child.wait().await {
+            Ok(status) => anyhow!("{} has ended: {status}", self.command[0]),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+/// Runs a short command, and returns its output. The error is what it has logged.
+pub(crate) async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new(binary).args(arguments).output().await.with_context(|| format!("start {binary}"))?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "));
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// The last failure of a step that is tried again and again.
+#[derive(Default)]
+pub(crate) struct LastFailure(Option<String>);
+
+impl LastFailure {
+    /// Logs a failure that differs from the previous one. Returns the value of a success.
+    pub(crate) fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
+        let message = result.as_ref().err().map(|error| format!("{error:#}"));
+        if let Some(new) = message.as_ref().filter(|_| message != self.0) {
+            log::warn(format!("{new}; trying again"));
+        }
+        self.0 = message;
+        result.ok()
+    }
+}
