@@ -47,6 +47,7 @@ cnm-kubernetes:
 	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" bin cnm-kubernetes
 
 image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
+	@scripts/install-packages image
 	scripts/image "$(OUT)/cnm-image.tar" "$$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')=bin"
 
 ##@ Try it
@@ -89,6 +90,7 @@ test-all: ## run all tests except test-podman6 and test-reference (root)
 	$(MAKE) deb; deb=$$?; wait $$roots && exit $$deb
 	scripts/test --all $(LOCKED)
 	$(MAKE) -o all test-docker28
+	$(MAKE) -o all test-kubernetes
 	scripts/test-vm $(LOCKED)
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
