@@ -1,4 +1,5 @@
-//! The program `bench`: measures our plugins, the reference plugins and the program `minimum`, and prints a comparison.
+//! The program `bench`: measures cnm's plugins, the reference plugins and the program `minimum`, and prints a
+//! comparison.
 
 use std::path::PathBuf;
 

@@ -48,7 +48,7 @@ impl Verb {
 pub struct Candidate {
     /// The implementation.
     pub implementation: Implementation,
-    /// The folder of the plugins, or the path of the program `minimum`.
+    /// The directory of the plugins, or the path of the program `minimum`.
     pub path: PathBuf,
     /// The network.
     pub network: Network,

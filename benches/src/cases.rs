@@ -22,9 +22,9 @@ const MIN_ROUNDS: usize = 3;
 /// The paths of the programs. Those that are `None` are not measured, and the report says so.
 #[derive(Debug, Clone, Default)]
 pub struct Paths {
-    /// Folder of our plugins.
+    /// Directory of cnm's plugins.
     pub ours: Option<PathBuf>,
-    /// Folder of the reference plugins.
+    /// Directory of the reference plugins.
     pub reference: Option<PathBuf>,
     /// The program `minimum`.
     pub minimum: Option<PathBuf>,

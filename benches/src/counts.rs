@@ -271,7 +271,7 @@ fn read_trace(text: &str) -> Traced {
 /// The sizes of all plugins. Of the reference plugins, only those are counted that this project has, too.
 ///
 /// # Errors
-/// If a folder cannot be read.
+/// If a directory cannot be read.
 pub fn sizes(paths: &Paths) -> Result<Vec<Size>> {
     let mut sizes = Vec::new();
     for (what, folder) in [("ours", &paths.ours), ("reference", &paths.reference)] {
@@ -289,7 +289,7 @@ pub fn sizes(paths: &Paths) -> Result<Vec<Size>> {
     Ok(sizes)
 }
 
-/// The size of the plugins in a folder.
+/// The size of the plugins in a directory.
 ///
 /// # Errors
 /// If it cannot be read.

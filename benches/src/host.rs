@@ -106,12 +106,12 @@ fn command(line: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Moves the calling thread into new namespaces, and mounts empty folders where plugins write.
+/// Moves the calling thread into new namespaces, and mounts empty directories where plugins write.
 fn enter_new_namespaces() -> Result<()> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).context("unshare")?;
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("make the mounts private")?;
-    // If /var/lib/cni does not exist, hide /var/lib, so that the folder is not created on the machine's disk.
+    // If /var/lib/cni does not exist, hide /var/lib, so that the directory is not created on the machine's disk.
     let state = if Path::new("/var/lib/cni").is_dir() { "/var/lib/cni" } else { "/var/lib" };
     for place in ["/run", state] {
         mount(Some("tmpfs"), place, Some("tmpfs"), MsFlags::empty(), none)

@@ -38,7 +38,7 @@ pub struct Network {
     pub chain: Chain,
     /// Whether endpoints have an IPv6 address, too.
     pub dual_stack: bool,
-    /// The firewall backend of our plugins.
+    /// The firewall backend of cnm's plugins.
     pub backend: &'static str,
 }
 

@@ -73,7 +73,7 @@ struct Setup {
     times: [Vec<Duration>; 2],
 }
 
-/// Measures a case, our plugins with both backends.
+/// Measures a case, cnm's plugins with both backends.
 ///
 /// # Errors
 /// If an operation or a connection fails.
@@ -112,7 +112,7 @@ pub fn run(paths: &Paths, case: Case) -> Result<Vec<Row>> {
     Ok(rows(&case.name(), &measured))
 }
 
-/// The rows of the report: our plugins with each backend, and the reference plugins.
+/// The rows of the report: cnm's plugins with each backend, and the reference plugins.
 fn rows(name: &str, measured: &[(Candidate, [(&'static str, Sample); 3])]) -> Vec<Row> {
     let mut rows = Vec::new();
     for backend in ["nftables", "iptables"] {

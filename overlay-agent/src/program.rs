@@ -18,7 +18,7 @@ use crate::config::{self, Config};
 use crate::signals::Signals;
 use crate::{agent, own_address};
 
-/// Tells the other hosts of overlay networks where this host's containers are, and writes theirs to the kernel.
+/// Advertises this host's containers to the other hosts of overlay networks, and writes theirs to the kernel.
 ///
 /// All hosts have the same configuration file. `cnm overlay` shows what the agent knows.
 #[derive(Parser)]
@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE", default_value = model::OVERLAY_AGENT_SOCKET)]
     socket: PathBuf,
     /// Directory for what must survive a restart
-    #[arg(long, value_name = "FOLDER", default_value = model::OVERLAY_AGENT_FOLDER)]
+    #[arg(long, value_name = "DIRECTORY", default_value = model::OVERLAY_AGENT_FOLDER)]
     state: PathBuf,
     /// Print a new key for the configuration file, and exit
     #[arg(long)]

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often to look for ended processes whose network namespaces have no mount.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Answers questions and requests until no container is left. Executes the new binary after an upgrade.
+/// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherited) -> io::Result<()> {
     let (socket, log) = (directory.socket(), directory.log());
     // A killed resolver has left it.
@@ -64,7 +64,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             }
         };
         let Ok((stream, _)) = accepted else {
-            // Too many files are open. Those that are answer questions nevertheless.
+            // Too many files are open. Those that are answer queries nevertheless.
             sleep(PAUSE).await;
             continue;
         };

@@ -64,7 +64,7 @@ pub fn main() -> ExitCode {
     if let Some(argument) = std::env::args().nth(1) {
         let version = env!("CARGO_PKG_VERSION");
         println_or_ignore(&format!(
-            "{} {version}: answers the DNS questions of containers. The plugin dnsname starts it; it has no options.",
+            "{} {version}: answers the DNS queries of containers. The plugin dnsname starts it; it has no options.",
             dns::PROGRAM
         ));
         return if matches!(argument.as_str(), "--help" | "-h" | "--version" | "-V") {

@@ -1,4 +1,4 @@
-//! Sockets at which questions arrive.
+//! Sockets at which queries arrive.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::upgrade::Inherited;
 pub(crate) const REDIRECTED_PORT: u16 = 253;
 /// The longest query that is received by UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
-/// How long a TCP connection stays open without a question.
+/// How long a TCP connection stays open without a query.
 const IDLE: Duration = Duration::from_secs(10);
 /// The pause after an error of the socket, so that a permanent one does not fill a processor.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ pub(crate) struct Sockets {
     tcp: std::net::TcpListener,
 }
 
-/// Two tasks that answer questions. They end when this value is dropped.
+/// Two tasks that answer queries. They end when this value is dropped.
 pub(crate) struct Listener {
     handler: Rc<Handler>,
     udp: Rc<UdpSocket>,

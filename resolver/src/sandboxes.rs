@@ -35,7 +35,7 @@ pub(crate) struct Sandboxes {
     inherited: Inherited,
 }
 
-/// A sandbox in which questions are answered.
+/// A sandbox in which queries are answered.
 struct OpenSandbox {
     file: SandboxFile,
     /// Whether its path exists in our mount namespace. Each call of rootless podman has a mount namespace of its own.

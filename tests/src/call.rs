@@ -54,7 +54,7 @@ impl<'h> Call<'h> {
         self.host
     }
 
-    /// Executes the plugin from another folder, to which `CNI_PATH` is set, too.
+    /// Executes the plugin from another directory, to which `CNI_PATH` is set, too.
     pub fn with_plugins(mut self, plugins: &Plugins) -> Self {
         self.plugins = plugins.clone();
         self.env("CNI_PATH", plugins.folder())

@@ -42,7 +42,7 @@ impl Chain {
         Self { list, plugins: None }
     }
 
-    /// A copy that calls the plugins of another folder.
+    /// A copy that calls the plugins of another directory.
     #[must_use]
     pub fn with_plugins(&self, plugins: &Plugins) -> Self {
         Self { plugins: Some(plugins.clone()), ..self.clone() }

@@ -1,4 +1,4 @@
-//! Questions to DNS servers, and a server that answers all of them.
+//! Queries to DNS servers, and a server that answers all of them.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -32,7 +32,7 @@ impl Drop for FakeDnsServer {
     }
 }
 
-/// How a question is sent.
+/// How a query is sent.
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
     Udp,
@@ -154,7 +154,7 @@ impl Namespace {
         });
     }
 
-    /// Starts a DNS server that answers every question for an IPv4 address with `address`.
+    /// Starts a DNS server that answers every query for an IPv4 address with `address`.
     ///
     /// # Panics
     /// If the port is in use.

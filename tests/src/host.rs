@@ -21,7 +21,7 @@ pub const OUTSIDE: [&str; 2] = ["198.51.100.2", "2001:db8:51::2"];
 pub const UPLINK: [&str; 2] = ["198.51.100.1", "2001:db8:51::1"];
 
 /// A new host: a network namespace with `lo` only, forwarding disabled, and a mount namespace in which `/run`,
-/// `/etc/cni`, `/var/lib/cni` and the folders of container runtimes are empty.
+/// `/etc/cni`, `/var/lib/cni` and the directories of container runtimes are empty.
 ///
 /// It has all methods of [`Namespace`]. If a process is left in it at the end, the test fails.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Host {
         Self::named("host", plugins, None)
     }
 
-    /// A host with another root folder than the machine: another distribution with its own programs.
+    /// A host with another root file system than the machine: another distribution with its own programs.
     ///
     /// # Panics
     /// If the test does not run as root, or the plugins are missing.
@@ -293,7 +293,7 @@ impl Host {
     }
 
     /// Runs ADD and DEL for a temporary sandbox, so that what stays on the host (bridge, sysctls, firewall tables,
-    /// folders) exists before a test takes a snapshot.
+    /// directories) exists before a test takes a snapshot.
     ///
     /// # Panics
     /// If one of them fails.

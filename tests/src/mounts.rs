@@ -1,4 +1,4 @@
-//! Mounts of a test's host: they hide the machine's folders that plugins and runtimes write to.
+//! Mounts of a test's host: they hide the machine's directories that plugins and runtimes write to.
 
 use std::fs;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-/// Folders that plugins and runtimes write to, besides `/run`: (parent, names).
+/// Directories that plugins and runtimes write to, besides `/run`: (parent, names).
 pub(crate) const FOLDERS: &[(&str, &[&str])] =
     &[("/var/lib", &["cni", "containers", "containerd"]), ("/etc", &["cni", "containers"])];
 
-/// Mounts empty folders over `/run` and [`FOLDERS`] in the calling thread's new mount namespace.
+/// Mounts empty directories over `/run` and [`FOLDERS`] in the calling thread's new mount namespace.
 ///
 /// `/sys` is mounted again, so that `/sys/class/net` shows the thread's network namespace. `/proc` is mounted again if
 /// its sysctls are read-only, as in containers. The control groups stay, because container runtimes need them.
@@ -63,7 +63,7 @@ pub(crate) fn mount_new(kind: &str, folder: &Path) -> Result<(), String> {
         .map_err(|error| format!("mount {kind} on {}: {error}", folder.display()))
 }
 
-/// Creates the folders `names` in `parent` by an overlay, so that the machine's `parent` does not change.
+/// Creates the directories `names` in `parent` by an overlay, so that the machine's `parent` does not change.
 fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
     let upper = format!("/run/.cnm-tests{}", parent.display().to_string().replace('/', "-"));
     let work = format!("{upper}-work");

@@ -31,8 +31,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Creates a network and a mount namespace, with empty folders where plugins and runtimes write. `label` is its
-    /// name in messages. `root` replaces the machine's root folder.
+    /// Creates a network and a mount namespace, with empty directories where plugins and runtimes write. `label` is its
+    /// name in messages. `root` replaces the machine's root file system.
     ///
     /// # Panics
     /// If the test does not run as root.
@@ -250,7 +250,7 @@ impl Namespace {
         }
     }
 
-    /// Writes a file as this namespace sees it, and creates its folder.
+    /// Writes a file as this namespace sees it, and creates its directory.
     ///
     /// # Panics
     /// If it cannot be written.
@@ -261,7 +261,7 @@ impl Namespace {
             .unwrap_or_else(|error| panic!("write {path}: {error}"));
     }
 
-    /// The names in a folder, sorted. Empty if the folder does not exist.
+    /// The names in a directory, sorted. Empty if the directory does not exist.
     #[must_use]
     pub fn list_folder(&self, path: &str) -> Vec<String> {
         let mut names: Vec<String> = self.enter(|| {

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The folder of Debian's package containernetworking-plugins.
+/// The directory of Debian's package containernetworking-plugins.
 const REFERENCE: &str = "/usr/lib/cni";
 
-/// A folder of plugin executables.
+/// A directory of plugin executables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plugins {
     folder: PathBuf,
 }
 
 impl Plugins {
-    /// The plugins under test: those in the folder `CNM_TEST_BIN`. If it is not set, a development build, which the
+    /// The plugins under test: those in the directory `CNM_TEST_BIN`. If it is not set, a development build, which the
     /// first test of a run compiles.
     #[must_use]
     #[track_caller]
@@ -49,7 +49,7 @@ impl Plugins {
         Self { folder: REFERENCE.into() }
     }
 
-    /// The newest reference plugins, in the folder `CNM_REFERENCE`.
+    /// The newest reference plugins, in the directory `CNM_REFERENCE`.
     ///
     /// # Panics
     /// If it is not set.
@@ -93,7 +93,7 @@ impl Plugins {
         self.folder == Path::new(REFERENCE)
     }
 
-    /// The folder, for `CNI_PATH`.
+    /// The directory, for `CNI_PATH`.
     #[must_use]
     pub fn folder(&self) -> &str {
         self.folder.to_str().expect("the folder's path is UTF-8")
@@ -116,14 +116,14 @@ fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in a workspace")
 }
 
-/// The folder of everything that is built.
+/// The directory of everything that is built.
 #[must_use]
 pub fn target_folder() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
-/// Compiles the plugins and links them by their names into a folder. In nextest each test is a process: the first one
-/// of a run compiles, the others wait for its lock.
+/// Compiles the plugins and links them by their names into a directory. In nextest each test is a process: the first
+/// one of a run compiles, the others wait for its lock.
 #[track_caller]
 fn build() -> PathBuf {
     let (workspace, target) = (workspace(), target_folder());

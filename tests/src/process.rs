@@ -1,4 +1,4 @@
-//! Child processes, and waiting with a time limit.
+//! Child processes, and waiting with a timeout.
 
 use std::io::Write;
 use std::process::{Child, Command, ExitStatus, Stdio};

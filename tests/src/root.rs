@@ -1,4 +1,4 @@
-//! Root folders of other distributions, for tests with programs that the machine does not have.
+//! Root file systems of other distributions, for tests with programs that the machine does not have.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -10,18 +10,18 @@ use crate::Plugins;
 use crate::mounts::{FOLDERS, mount_new};
 use crate::plugins::target_folder;
 
-/// Folders of the machine that are visible under the same path in the new root folder. [`Host`](crate::Host) mounts
-/// what must not be shared.
+/// Directories of the machine that are visible under the same path in the new root file system. [`Host`](crate::Host)
+/// mounts what must not be shared.
 const SHARED: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// A folder that becomes the root folder of hosts. They cannot change it: what they write is deleted with them.
+/// A directory that becomes the root file system of hosts. They cannot change it: what they write is deleted with them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
     folder: PathBuf,
 }
 
 impl Root {
-    /// The root folder of Debian 12.
+    /// The root file system of Debian 12.
     ///
     /// # Panics
     /// If it was not created.
@@ -31,7 +31,7 @@ impl Root {
         Self::debian("12")
     }
 
-    /// The root folder of Debian 13 with podman 5.
+    /// The root file system of Debian 13 with podman 5.
     ///
     /// # Panics
     /// If it was not created.
@@ -41,8 +41,8 @@ impl Root {
         Self::debian("13")
     }
 
-    /// The root folder of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with podman 5 or
-    /// newer. By default, it is Debian 13.
+    /// The root file system of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with podman 5
+    /// or newer. By default, it is Debian 13.
     ///
     /// # Panics
     /// If it was not created.
@@ -52,8 +52,8 @@ impl Root {
         Self::debian(&env::var("CNM_PODMAN_DEBIAN").unwrap_or_else(|_| "13".to_owned()))
     }
 
-    /// The root folder of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker. By
-    /// default, it is Debian 13.
+    /// The root file system of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker.
+    /// By default, it is Debian 13.
     ///
     /// # Panics
     /// If it was not created.
@@ -70,7 +70,7 @@ impl Root {
         Self { folder }
     }
 
-    /// Makes it the root folder of the calling thread's new mount namespace.
+    /// Makes it the root file system of the calling thread's new mount namespace.
     ///
     /// # Errors
     /// If a mount fails.
@@ -101,7 +101,7 @@ impl Root {
             }
         }
         chdir(root).and_then(|()| pivot_root(".", ".")).map_err(|error| format!("change the root folder: {error}"))?;
-        // The old root folder is mounted over the new one.
+        // The old root file system is mounted over the new one.
         umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the old root folder: {error}"))
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{Namespace, Route};
 
-/// Folders whose files belong to the state.
+/// Directories whose files belong to the state.
 const FOLDERS: &[&str] = &["/var/lib/cni", "/run", "/etc/cni"];
 
 /// Paths that do not belong to the state: mount points of sandboxes, lock files, and files of the harness.
@@ -160,7 +160,7 @@ fn steady(value: &Value) -> Value {
     }
 }
 
-/// Adds all files, folders and links in `path`, with mode and content.
+/// Adds all files, directories and links in `path`, with mode and content.
 fn walk(path: &Path, found: &mut BTreeMap<String, String>) {
     let name = path.to_string_lossy().into_owned();
     if NOT_STATE.iter().any(|prefix| name.starts_with(prefix)) {

@@ -21,7 +21,7 @@ Without --subnet, the network gets the next free subnet of the pools in /etc/cni
 The same file can have options for all new networks of a driver:
   default-network-opts.bridge.mtu = \"1400\"
 
-Driver options (-o). Names in one line mean the same: those of Docker, podman and our plugins.
+Driver options (-o). Names in one line mean the same: those of Docker, podman and the plugins.
   all drivers
     mtu, com.docker.network.driver.mtu
     metric                                     of the default route
@@ -63,7 +63,7 @@ Driver options (-o). Names in one line mean the same: those of Docker, podman an
     port
     underlay
     controlPlane
-    hostPrefix              the prefix length of each host's part of the subnet
+    hostPrefix              the prefix length of the host subnets
     encrypted               WireGuard encrypts the packets between the hosts
     ingress                 every host publishes the ports of all containers
 
@@ -123,7 +123,7 @@ pub(crate) struct CreateArguments {
     /// Containers do not find each other by name
     #[arg(long)]
     pub(crate) disable_dns: bool,
-    /// DNS server for other names than those of containers, instead of those of the host. Can be repeated
+    /// Upstream DNS server, instead of those of the host. Can be repeated
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) dns: Vec<IpAddr>,
     /// Succeed without changes if the network exists
@@ -133,7 +133,7 @@ pub(crate) struct CreateArguments {
     /// IPAM plugin
     #[arg(long, value_name = "DRIVER", default_value = "default", value_parser = parse_ipam_driver)]
     pub(crate) ipam_driver: String,
-    /// Key of the IPAM plugin. The value is a text or JSON. Can be repeated
+    /// Key of the IPAM plugin. The value is a string or JSON. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) ipam_opt: Vec<(String, String)>,
     /// The scope follows from the driver

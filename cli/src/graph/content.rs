@@ -79,7 +79,7 @@ impl Network {
     }
 }
 
-/// Shortens a text to `width` characters, and escapes control characters.
+/// Shortens a string to `width` characters, and escapes control characters.
 pub(super) fn fit(text: &str, width: usize) -> String {
     let text = escape_control_characters(text).replace(['\n', '\t'], " ");
     if text.chars().count() <= width {

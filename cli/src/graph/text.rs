@@ -1,4 +1,4 @@
-//! Draws networks as a text for terminals.
+//! Draws networks as text for terminals.
 
 use super::content::{Container, Network, fit, wrap};
 use crate::output::Style;

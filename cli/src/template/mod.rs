@@ -102,8 +102,8 @@ impl Format {
     }
 }
 
-/// The function of `{{.Label "KEY"}}`, which returns the value of a label. In the headings, `labels` is a text, and the
-/// function returns the last part of the key, like Docker's.
+/// The function of `{{.Label "KEY"}}`, which returns the value of a label. In the headings, `labels` is a string, and
+/// the function returns the last part of the key, like Docker's.
 fn label_function(labels: GoValue) -> GoValue {
     GoValue::Function(Arc::new(move |arguments| {
         let key = argument(arguments, 0).to_string();
@@ -167,7 +167,7 @@ fn functions(template: Template) -> Template {
             let width = usize::try_from(argument(arguments, 1).as_int().unwrap_or_default()).unwrap_or_default();
             Ok(GoValue::String(argument(arguments, 0).to_string().chars().take(width).collect::<String>().into()))
         })
-        // Adds spaces before and after a text.
+        // Adds spaces before and after a string.
         .func("pad", |arguments| {
             let text = argument(arguments, 0).to_string();
             let spaces = |index: usize| {

@@ -1,6 +1,6 @@
 //! Reads JSON with the rules of Go's decoder, which the reference plugins use.
 //!
-//! Keys match in any letter case. `null` means that the key is missing. Unknown keys are ignored. If a key is given
+//! Keys are case-insensitive. `null` means that the key is missing. Unknown keys are ignored. If a key is given
 //! twice, the last one counts. Errors name the path of the value: `ipam.ranges[0][1].subnet`.
 //!
 //! [`Json`] is a document. [`Node`] is a value in it together with its path.
@@ -86,7 +86,7 @@ impl From<u64> for Json {
     }
 }
 
-/// Compares two keys without regard to letter case, with the rules of Go's decoder.
+/// Compares two keys case-insensitively, with the rules of Go's decoder.
 ///
 /// For Go the Kelvin sign (U+212A) equals `k`, and the long s (U+017F) equals `s`.
 #[must_use]

@@ -80,7 +80,7 @@ pub struct Request {
     pub ifname: String,
     /// `CNI_ARGS`, not parsed. Empty if it is missing.
     pub args: String,
-    /// `CNI_PATH`: the folders with the plugins, separated by `:`.
+    /// `CNI_PATH`: the directories with the plugins, separated by `:`.
     pub path: String,
     /// Whether `CNI_NETNS_OVERRIDE` allows a `CNI_NETNS` that is the plugin's own network namespace.
     pub netns_override: bool,

@@ -11,12 +11,12 @@ use crate::names::validate_network_name;
 use crate::version_check::check_version;
 use crate::{Code, Command, Error, Plugin, REPAIR, Request, Version};
 
-/// The release of the reference plugins that our plugins replace.
+/// The release of the reference plugins that cnm's plugins replace.
 ///
 /// nerdctl reads it from the output of `firewall`, and isolates networks only if it is at least 1.1.0.
 pub const REFERENCE_VERSION: &str = "1.9.1";
 
-/// The version of our plugins.
+/// The version of cnm's plugins.
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The longest configuration in bytes: 8 MiB. That of a GC with 10,000 valid attachments has 2 MiB. [`respond`] reports

@@ -14,7 +14,7 @@ use crate::sandbox_file::SandboxFile;
 
 /// The directory with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
-/// The end of the file name of an internal network. Questions of containers that are only in such networks are not
+/// The end of the file name of an internal network. Queries of containers that are only in such networks are not
 /// forwarded.
 const INTERNAL: &str = "%int";
 /// The file among those of the networks to which aardvark-dns, which 1d1cf5d ran, writes its process id.
@@ -33,7 +33,7 @@ pub struct Directory {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Network {
     pub(crate) file: NetworkFile,
-    /// Whether the resolver only answers questions for names of containers, and forwards no others.
+    /// Whether the resolver only answers queries for names of containers, and forwards no others.
     pub(crate) internal: bool,
 }
 

@@ -2,7 +2,7 @@
 //! 1d1cf5d ran.
 //!
 //! The first line has the host's addresses in the network, where containers can also ask, and after a space the DNS
-//! servers to which questions are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6
+//! servers to which queries are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6
 //! NAMES`, with commas between several addresses or names.
 //!
 //! The last name of a container on this host is the tag of its attachment, by which DEL finds the line. For a container
@@ -51,7 +51,7 @@ impl RemoteEntry {
     }
 }
 
-/// Whether a text has only the characters that CNI allows in container ids.
+/// Whether a string has only the characters that CNI allows in container ids.
 fn is_container_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
 }
@@ -97,7 +97,7 @@ impl Container {
 pub struct NetworkFile {
     /// The addresses of the host in the network, where containers can ask, too.
     pub servers: BTreeSet<IpAddr>,
-    /// The DNS servers to which questions are forwarded. If there are none, those of the host.
+    /// The DNS servers to which queries are forwarded. If there are none, those of the host.
     pub forward: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,

@@ -1,6 +1,6 @@
 //! Compares what a plugin describes for a configuration with files.
 //!
-//! Each folder in `tests/golden` of a plugin is a case:
+//! Each directory in `tests/golden` of a plugin is a case:
 //!
 //! | file | contents |
 //! |---|---|

@@ -110,7 +110,7 @@ impl<S: TestSetup> TestHost<S> {
         self.case
     }
 
-    /// Whether the configuration contains a text, for example the name of a key.
+    /// Whether the configuration contains a string, for example the name of a key.
     pub fn conf_contains(&self, text: &str) -> bool {
         self.case.keys.contains(text)
     }

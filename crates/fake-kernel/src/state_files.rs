@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::{KernelError, StateFiles};
 
-/// The contents of state files, by folder and name.
+/// The contents of state files, by directory and name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FakeStateFiles(BTreeMap<(String, String), String>);
 

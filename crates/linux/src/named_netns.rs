@@ -17,7 +17,7 @@ use system::lock::lock_file;
 
 use crate::netns::{NSFS_MAGIC, THREAD_NETNS};
 
-/// The folder of named network namespaces.
+/// The directory of named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
 
 /// The path of a named network namespace.
@@ -80,7 +80,7 @@ pub fn remove(name: &str) -> io::Result<()> {
 /// empty file behind.
 ///
 /// # Errors
-/// If the folder cannot be read. If it does not exist, there are no names.
+/// If the directory cannot be read. If it does not exist, there are no names.
 pub fn list() -> io::Result<Vec<(String, bool)>> {
     let with_kind = |name: String| {
         let is_namespace = is_namespace(&path(&name));
@@ -120,7 +120,7 @@ fn prepare_directory() -> io::Result<()> {
     let directory = File::open(DIRECTORY)?;
     lock_file(&directory)?;
     let share = || mount(None::<&str>, DIRECTORY, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
-    // EINVAL: the folder is not a mount point yet.
+    // EINVAL: the directory is not a mount point yet.
     if share() == Err(Errno::EINVAL) {
         mount(Some(DIRECTORY), DIRECTORY, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;

@@ -68,7 +68,7 @@ fn is_network(file: &File) -> bool {
 /// Opens the network namespace in which a socket was opened.
 ///
 /// Uses `SIOCGSKNS` (kernel 4.10). Opening `/proc/thread-self/ns/net` takes several times as long, because the kernel
-/// has to create the process's folder in `/proc` first.
+/// has to create the process's directory in `/proc` first.
 pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
     netns_of_socket(socket.socket().as_fd()).or_else(|_| File::open(THREAD_NETNS))
 }

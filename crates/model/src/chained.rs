@@ -23,8 +23,8 @@ pub struct Adjustment {
 pub enum Cleanup {
     /// Firewall rules.
     Firewall(PluginRules),
-    /// Changed settings of the link in the sandbox. The previous ones are saved in a file in this folder, and restored.
-    /// The routes of the sandbox that refuse packets belong to these settings.
+    /// Changed settings of the link in the sandbox. The previous ones are saved in a file in this directory, and
+    /// restored. The routes of the sandbox that refuse packets belong to these settings.
     Tuning(String),
     /// Limits for the traffic between the sandbox and the host.
     Shaping,

@@ -22,7 +22,7 @@ pub struct DnsEntry {
     pub addresses: Vec<IpAddr>,
     /// The addresses of the host in the network. Containers can ask there, too. None if the host has no address in it.
     pub servers: Vec<IpAddr>,
-    /// The DNS servers to which other questions are forwarded, if not to those of the host. `None` if they are not
+    /// The DNS servers to which other queries are forwarded, if not to those of the host. `None` if they are not
     /// known, and those that ADD has saved are right.
     pub forward: Option<Vec<IpAddr>>,
     /// The network is internal, so the host must not forward queries of its containers. A container could send data to
@@ -32,7 +32,7 @@ pub struct DnsEntry {
     pub gateway_only: bool,
 }
 
-/// Whether a text is a domain name of letters, digits, `-` and `_`, without a dot at the end.
+/// Whether a string is a domain name of letters, digits, `-` and `_`, without a dot at the end.
 #[must_use]
 pub fn is_domain_name(text: &str) -> bool {
     let is_label = |label: &str| {

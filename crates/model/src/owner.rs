@@ -227,7 +227,7 @@ impl Owner {
     }
 }
 
-/// Cuts a text to `most` bytes or a few less, because a character is never cut.
+/// Cuts a string to `most` bytes or a few less, because a character is never cut.
 pub(crate) fn cut(mut text: String, most: usize) -> String {
     if text.len() > most {
         let end = (0..=most).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
@@ -289,7 +289,7 @@ impl OwnerTag {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), 128)
     }
 
-    /// The first 16 hexadecimal digits of the SHA-512 hash of a text.
+    /// The first 16 hexadecimal digits of the SHA-512 hash of a string.
     #[must_use]
     pub fn short_hash(text: &str) -> String {
         hex_of_sha512(text, 16)

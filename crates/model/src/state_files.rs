@@ -12,7 +12,7 @@ pub trait StateFiles {
     /// When it cannot be read.
     fn read(&mut self, folder: &str, name: &str) -> Result<Option<String>, KernelError>;
 
-    /// Writes a file, and creates its folder if that is missing.
+    /// Writes a file, and creates its directory if that is missing.
     ///
     /// # Errors
     /// When it cannot be written. The previous file still exists then.
@@ -24,9 +24,9 @@ pub trait StateFiles {
     /// When it cannot be deleted.
     fn remove(&mut self, folder: &str, name: &str) -> Result<(), KernelError>;
 
-    /// The names of all files in a folder. Empty if the folder does not exist.
+    /// The names of all files in a directory. Empty if the directory does not exist.
     ///
     /// # Errors
-    /// When the folder cannot be read.
+    /// When the directory cannot be read.
     fn list(&mut self, folder: &str) -> Result<Vec<String>, KernelError>;
 }

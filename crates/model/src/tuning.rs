@@ -21,7 +21,7 @@ pub struct Tuning {
     pub variables: Vec<(String, String)>,
     /// The new settings of the link.
     pub attributes: Attributes,
-    /// The folder with the files of previous settings.
+    /// The directory with the files of previous settings.
     pub folder: String,
 }
 

@@ -1,5 +1,5 @@
-//! The firewall of the host: nftables, iptables, firewalld, connection tracking. `docs/rules.md` describes the
-//! rules. This crate knows no configurations and no verbs.
+//! The firewall of the host: nftables, iptables, firewalld, connection tracking. `docs/reference/firewall-rules.md`
+//! describes the rules. This crate knows no configurations and no verbs.
 
 mod conntrack;
 mod dns_redirection;

@@ -15,7 +15,7 @@ use cni::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
 use system::process::{Call, own_path, run};
 
-/// Finds the executable of a plugin: the first file `kind` in the folders of `path` (separated by `:`, like
+/// Finds the executable of a plugin: the first file `kind` in the directories of `path` (separated by `:`, like
 /// `CNI_PATH`).
 ///
 /// Like the reference plugins, it does not check whether the file is executable.
@@ -34,7 +34,7 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
     if kind.contains('/') {
         return Err(Error::internal(format!("invalid plugin name: {kind}")));
     }
-    // An empty entry would be the current folder.
+    // An empty entry would be the current directory.
     let directories: Vec<&str> = path.split(':').filter(|directory| !directory.is_empty()).collect();
     if directories.is_empty() {
         return Err(Error::internal("no paths provided"));
@@ -100,7 +100,7 @@ pub(crate) struct Delegate<'a> {
 }
 
 impl<'a> Delegate<'a> {
-    /// Finds the plugin `kind` in the folders of `CNI_PATH`.
+    /// Finds the plugin `kind` in the directories of `CNI_PATH`.
     ///
     /// If its file is the executable of this process (the same inode), and `built_in` has the plugin, it is called
     /// without a child process.

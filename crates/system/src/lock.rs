@@ -1,4 +1,4 @@
-//! File locks with a time limit, so that a process which hangs while it holds a lock does not block all later calls.
+//! File locks with a timeout, so that a process which hangs while it holds a lock does not block all later calls.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -29,9 +29,9 @@ const OTHER_FOLDER: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
 /// error that names the holder.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
-/// How often the wait is interrupted to check the time limit.
+/// How often the wait is interrupted to check the timeout.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Whether this process has reached the time limit, and has got no lock since. The clean-up after a failed ADD needs
+/// Whether this process has reached the timeout, and has got no lock since. The clean-up after a failed ADD needs
 /// the lock, too, and does not wait again.
 static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
@@ -125,7 +125,7 @@ pub fn lock_file(file: &File) -> io::Result<()> {
 
 /// Opens a file that only root can open, or creates it.
 ///
-/// If `/run` is read-only, for example in a container, the file is in the folder of host-local. Then other processes
+/// If `/run` is read-only, for example in a container, the file is in the directory of host-local. Then other processes
 /// for which `/run` is read-only have the same lock.
 fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
@@ -169,7 +169,7 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 
-/// Interrupts system calls at a regular interval with SIGALRM, because flock(2) and fcntl(2) have no time limit.
+/// Interrupts system calls at a regular interval with SIGALRM, because flock(2) and fcntl(2) have no timeout.
 ///
 /// The kernel sends the signal to the first thread of the process. In a plugin and in `cnm` that is the thread which
 /// waits.

@@ -87,7 +87,7 @@ pub struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// A call of `program` without arguments, input and time limit.
+    /// A call of `program` without arguments, input and timeout.
     #[must_use]
     pub fn new(program: &'a Path) -> Self {
         Self { program, arguments: &[], variables: &[], stdin: &[], limits: Limits::default(), outlives_parent: false }
@@ -287,7 +287,7 @@ impl<'a> Pipes<'a> {
         }
     }
 
-    /// Waits until one of the descriptors is ready, a signal arrives or the time limit is over. Returns which are
+    /// Waits until one of the descriptors is ready, a signal arrives or the timeout is over. Returns which are
     /// ready.
     fn wait(&self) -> io::Result<[bool; 4]> {
         let descriptors = self.descriptors();
@@ -303,7 +303,7 @@ impl<'a> Pipes<'a> {
         Ok(descriptors.map(|descriptor| descriptor.is_some() && ready.next().unwrap_or(false)))
     }
 
-    /// The rest of the time limit, for poll(2).
+    /// The rest of the timeout, for poll(2).
     fn time_left(&self) -> io::Result<PollTimeout> {
         let Some(deadline) = self.deadline else { return Ok(PollTimeout::NONE) };
         let left = deadline.saturating_duration_since(Instant::now());

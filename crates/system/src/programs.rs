@@ -18,7 +18,7 @@ const LIMITS: Limits = Limits { output: 256 << 20, time: Some(Duration::from_sec
 const USUAL_FOLDERS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
     /usr/local/libexec/podman:/usr/local/lib/podman:/usr/libexec/podman:/usr/lib/podman";
 
-/// Searches the folders in `PATH`, then [`USUAL_FOLDERS`].
+/// Searches the directories in `PATH`, then [`USUAL_FOLDERS`].
 fn search(path: &OsStr, name: &str) -> Option<PathBuf> {
     std::env::split_paths(path)
         .chain(std::env::split_paths(USUAL_FOLDERS))

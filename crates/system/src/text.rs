@@ -28,7 +28,7 @@ fn decode(bytes: Vec<u8>) -> String {
     text.trim_start_matches('\u{feff}').to_owned()
 }
 
-/// Parses a text. If that fails, parses it again with the ASCII characters in place of typographic ones.
+/// Parses a string. If that fails, parses it again with the ASCII characters in place of typographic ones.
 ///
 /// # Errors
 /// That of the second attempt.

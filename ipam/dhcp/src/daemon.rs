@@ -1,4 +1,4 @@
-//! `dhcp daemon`: the arguments of the resident part, which are those of the reference plugin, and its socket.
+//! `dhcp daemon`: the arguments of the daemon, which are those of the reference plugin, and its socket.
 
 use std::ffi::OsString;
 use std::fs;
@@ -37,7 +37,7 @@ struct Arguments {
     listener: Option<i32>,
 }
 
-/// Runs the resident part with the arguments behind `daemon`.
+/// Runs the daemon with the arguments behind `daemon`.
 #[must_use]
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();

@@ -1,4 +1,4 @@
-//! Asks the resident part, and starts it if it does not run.
+//! Asks the daemon, and starts it if it does not run.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,11 +14,11 @@ use system::running::RunningProcess;
 
 use crate::socket::{leases_folder, lock, log_file};
 
-/// How long the resident part may need for an answer. Its own limit is shorter, unless its arguments say something
+/// How long the daemon may need for an answer. Its own limit is shorter, unless its arguments say something
 /// else.
 const ANSWER_LIMIT: Duration = Duration::from_secs(240);
 
-/// The resident part that answers at a socket.
+/// The daemon that answers at a socket.
 pub(crate) struct Agent<'a> {
     pub(crate) socket: &'a Path,
     /// `CNI_PATH`, where its program is.

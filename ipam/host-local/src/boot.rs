@@ -19,7 +19,7 @@ const BOOT_TIME_TOLERANCE: u64 = 1_000_000_000;
 pub(crate) struct Boot {
     /// Nanoseconds since 1970.
     pub(crate) time: i64,
-    /// Folders that may be a tmpfs which was mounted at boot. The first one that is a tmpfs counts.
+    /// Directories that may be a tmpfs which was mounted at boot. The first one that is a tmpfs counts.
     folders: &'static [&'static str],
 }
 
@@ -49,7 +49,7 @@ impl Boot {
     /// time of the boot is later than the timestamps of files written in between. The same clock was used for the files
     /// in /run, which is a tmpfs and so empty at boot: no file of this boot is older than the oldest of them.
     ///
-    /// It reads a folder, so use it only if all reservations are read, too.
+    /// It reads a directory, so use it only if all reservations are read, too.
     pub(crate) fn oldest_file_time(&self) -> i64 {
         let oldest = self.folders.iter().find_map(|path| oldest_change(Path::new(path)));
         oldest.map_or(self.time, |time| time.min(self.time)).saturating_sub(TIMESTAMP_TOLERANCE)

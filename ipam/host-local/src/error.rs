@@ -13,7 +13,7 @@ pub const DUPLICATE: Code = Code::Other(100);
 pub const OUT_OF_RANGE: Code = Code::Other(101);
 /// A requested address is taken.
 pub const OCCUPIED: Code = Code::Other(102);
-/// There is a file where a folder should be, or the other way round.
+/// There is a file where a directory should be, or the other way round.
 pub const BROKEN_STORE: Code = Code::Other(103);
 /// CHECK does not find the reservation that ADD made.
 pub const DRIFT: Code = Code::Other(104);

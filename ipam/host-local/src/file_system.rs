@@ -15,7 +15,7 @@ use crate::boot::nanoseconds;
 /// variables.
 const MAX_CONTENT: u64 = 256 * 1024;
 
-/// The result of stat(2) for a file or folder.
+/// The result of stat(2) for a file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub(crate) device: u64,
@@ -46,7 +46,7 @@ pub(crate) trait FileSystem {
         system::lock::lock_file(file)
     }
 
-    /// Creates a folder and its parents.
+    /// Creates a directory and its parents.
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
     }
@@ -121,7 +121,7 @@ pub(crate) trait FileSystem {
         fs::remove_file(path)
     }
 
-    /// Calls `each` with every name in a folder that is valid UTF-8.
+    /// Calls `each` with every name in a directory that is valid UTF-8.
     fn list(&self, folder: &Path, each: &mut dyn FnMut(&str)) -> io::Result<()> {
         for entry in fs::read_dir(folder)? {
             if let Some(name) = entry?.file_name().to_str() {

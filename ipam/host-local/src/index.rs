@@ -1,10 +1,10 @@
-//! The index of a network's folder: which addresses are reserved, and which of them belong to a container.
+//! The index of a network's directory: which addresses are reserved, and which of them belong to a container.
 //!
-//! The folder has one file for each reservation. The index makes it unnecessary to read them all. It is a file beside
-//! the folder, and only a cache.
+//! The directory has one file for each reservation. The index makes it unnecessary to read them all. It is a file
+//! beside the directory, and only a cache.
 //!
-//! It is used only if it describes the folder as it is now. After each change we set the folder's modification time to
-//! a value of our own, and write the same value into the index. If another program adds or removes a file (the
+//! It is used only if it describes the directory as it is now. After each change we set the directory's modification
+//! time to a value of our own, and write the same value into the index. If another program adds or removes a file (the
 //! reference plugin, an administrator, a restored backup), or if we are killed before the index is written, the two
 //! values differ. Then all files are read again. Two changes are not noticed at once: a file that is overwritten, and a
 //! change without the lock while we hold it. So a reservation's file is read before its address is reserved or
@@ -55,7 +55,7 @@ pub(crate) struct Index<'a, F> {
 }
 
 impl<'a, F: FileSystem> Index<'a, F> {
-    /// Makes the index of a folder from the contents of its files.
+    /// Makes the index of a directory from the contents of its files.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest: i64) -> Self {
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
         let (pages, built) = (BTreeMap::new(), wall_clock());
@@ -88,8 +88,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         })
     }
 
-    /// Writes the pages that are in memory. The folder must already have the modification time `folder.modified`: the
-    /// old header is then invalid, so it does no harm if this process is killed in between.
+    /// Writes the pages that are in memory. The directory must already have the modification time `folder.modified`:
+    /// the old header is then invalid, so it does no harm if this process is killed in between.
     pub(crate) fn write(&self, path: &Path, folder: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,

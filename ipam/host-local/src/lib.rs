@@ -1,6 +1,7 @@
 //! The IPAM plugin `host-local`: gives addresses from ranges, and stores reservations in files on this host.
 //!
-//! The files and the lock are those of the reference plugin, so both can be used on the same folder at the same time.
+//! The files and the lock are those of the reference plugin, so both can be used on the same directory at the same
+//! time.
 //!
 //! `conf` and `range` read the configuration, `allocate` chooses an address, `store` and `locked_store` read and write
 //! the reservations. An `index` beside the files makes ADD and DEL fast with many reservations.
@@ -103,7 +104,7 @@ impl Plugin for HostLocal {
          \x20             {name: address} of other machines; no container gets them, also not on request\n\
          \x20 routes      copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
          \x20 resolvConf  a file like /etc/resolv.conf; its name servers are copied to the result\n\
-         \x20 dataDir     the folder for the reservations (default /var/lib/cni/networks)\n\
+         \x20 dataDir     the directory for the reservations (default /var/lib/cni/networks)\n\
          To request an address: CNI_ARGS \"IP=10.1.2.3\", args.cni.ips, or runtimeConfig.ips. It must be in the subnet,\n\
          but may be outside of rangeStart to rangeEnd.\n"
     }

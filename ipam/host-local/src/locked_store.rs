@@ -38,7 +38,7 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
 }
 
 impl<F: FileSystem> Store<F> {
-    /// Waits for the lock. Creates the folder if it is missing.
+    /// Waits for the lock. Creates the directory if it is missing.
     pub(crate) fn lock(&self) -> Result<LockedStore<'_, F>, Error> {
         if let Some(locked) = self.lock_existing()? {
             return Ok(locked);
@@ -48,7 +48,7 @@ impl<F: FileSystem> Store<F> {
         self.lock_existing()?.ok_or_else(|| Error::broken(folder, "another program has just deleted the folder"))
     }
 
-    /// Waits for the lock. Returns `None` if the folder is missing, so there are no reservations.
+    /// Waits for the lock. Returns `None` if the directory is missing, so there are no reservations.
     pub(crate) fn lock_existing(&self) -> Result<Option<LockedStore<'_, F>>, Error> {
         let path = &self.paths.lock;
         let failed = |source| Error::io("lock", path, source);
@@ -58,7 +58,7 @@ impl<F: FileSystem> Store<F> {
                 opened => opened.map_err(|source| Error::io("open", path, source))?,
             };
             self.files.lock(&lock).map_err(failed)?;
-            // If the folder was deleted while we waited, others lock another file.
+            // If the directory was deleted while we waited, others lock another file.
             if self.files.stat_file(&lock).map_err(failed)?.links > 0 {
                 return LockedStore::new(self, lock).map(Some);
             }
@@ -68,14 +68,14 @@ impl<F: FileSystem> Store<F> {
 }
 
 impl<'a, F: FileSystem> LockedStore<'a, F> {
-    /// Opens the index, or reads all files if it is missing or does not describe the folder.
+    /// Opens the index, or reads all files if it is missing or does not describe the directory.
     fn new(store: &'a Store<F>, lock: File) -> Result<Self, Error> {
         let Store { files, paths, boot, .. } = store;
         let folder = files.stat(&paths.folder).map_err(|source| Error::io("stat", &paths.folder, source))?;
         let (index, errors) = match Index::open(files, &paths.index, &folder, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // If a process was killed while it wrote a file, the index does not describe the folder.
+                // If a process was killed while it wrote a file, the index does not describe the directory.
                 let _missing = files.delete(&paths.unfinished);
                 // No index is from before the boot. So the first call after it releases the addresses of that time.
                 let boot = boot.oldest_file_time();
@@ -106,7 +106,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Incomplete | Reservation::Other => is_wrong = true,
                 }
             }
-            // Overwriting a file does not change the folder's modification time, so the index may be wrong.
+            // Overwriting a file does not change the directory's modification time, so the index may be wrong.
             if self.index.is_new() || !(is_wrong || self.index.is_damaged) {
                 return Ok(owned);
             }

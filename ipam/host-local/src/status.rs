@@ -12,7 +12,7 @@ use crate::index::Index;
 use crate::range::RangeSet;
 use crate::store::Store;
 
-/// Fails if ADD could not write to the folder, or would find no address in one of the range sets.
+/// Fails if ADD could not write to the directory, or would find no address in one of the range sets.
 pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Result<(), Error> {
     check_writable(&store.paths.folder)?;
     let Store { files, paths, boot, find_holder } = store;
@@ -33,7 +33,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     Ok(())
 }
 
-/// Fails if no files can be created in a folder. If it is missing, its first existing parent counts.
+/// Fails if no files can be created in a directory. If it is missing, its first existing parent counts.
 fn check_writable(folder: &Path) -> Result<(), Error> {
     let flags = AccessFlags::W_OK | AccessFlags::X_OK;
     for path in folder.ancestors().map(|path| if path.as_os_str().is_empty() { Path::new(".") } else { path }) {

@@ -1,4 +1,4 @@
-//! The folder of a network. It is that of the reference plugin: `<dataDir>/<network>/` has one file for each
+//! The directory of a network. It is that of the reference plugin: `<dataDir>/<network>/` has one file for each
 //! reservation, named by its address, a `last_reserved_ip.<N>` for each range set, and `lock`.
 //!
 //! The files are not synced to the disk: after a power failure no container is running, so no reservation is needed.
@@ -18,25 +18,25 @@ use crate::owner::Reservation;
 /// What open(2) returns for a socket.
 const ENXIO: i32 = 6;
 
-/// Used instead of the content of a folder, a socket, or a file that cannot be read. Like an administrator's note, it
-/// keeps the address reserved.
+/// Used instead of the content of a directory, a socket, or a file that cannot be read. Like an administrator's note,
+/// it keeps the address reserved.
 const UNREADABLE: &str = "not a readable file";
 
 /// Where the files of a network are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Paths {
-    /// The folder of the network.
+    /// The directory of the network.
     pub(crate) folder: PathBuf,
     /// The file for flock(2).
     pub(crate) lock: PathBuf,
-    /// The index. It is beside the folder, because the reference plugin reads every file in it.
+    /// The index. It is beside the directory, because the reference plugin reads every file in it.
     pub(crate) index: PathBuf,
     /// A file that is being written, before it gets its name.
     pub(crate) unfinished: PathBuf,
 }
 
 impl Paths {
-    /// The paths for a network. `None` if its name cannot be that of a folder.
+    /// The paths for a network. `None` if its name cannot be that of a directory.
     pub(crate) fn new(data_dir: &Path, network: &str) -> Option<Self> {
         let mut components = Path::new(network).components();
         let is_name =
@@ -83,7 +83,7 @@ impl<F: FileSystem> Store<F> {
         Ok(self.open(address)?.map(|(content, _)| content))
     }
 
-    /// Opens and reads the file of an address's reservation. Instead of a folder or a socket, it returns no file.
+    /// Opens and reads the file of an address's reservation. Instead of a directory or a socket, it returns no file.
     fn open(&self, address: Address) -> Result<Option<(String, Option<File>)>, Error> {
         let path = self.paths.reservation(address);
         match self.files.open(&path).and_then(|file| Ok((self.files.read(&file)?, file))) {
@@ -138,7 +138,7 @@ impl<F: FileSystem> Store<F> {
         });
         match listed {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("list", &self.paths.folder, error)),
-            // Without a folder there are no reservations.
+            // Without a directory there are no reservations.
             Ok(()) | Err(_) => Ok((Index::new(&self.files, &reservations, oldest), errors)),
         }
     }

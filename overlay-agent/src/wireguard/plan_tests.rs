@@ -70,7 +70,7 @@ impl Simulation {
         self.peers.get_mut(&host.tunnel.public_key).unwrap()
     }
 
-    /// The addresses of a silent host that are tried in this time.
+    /// The addresses of an unreachable host that are tried in this time.
     fn tried(&mut self, hosts: &[TunnelHost], of: &TunnelHost, seconds: u32) -> Vec<String> {
         let mut tried = vec![];
         for _ in 0..seconds {

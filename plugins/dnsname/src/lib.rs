@@ -23,10 +23,10 @@ impl Chained for DnsName {
     const TYPE: &'static str = "dnsname";
     const HELP: &'static str = "\
 dnsname: containers of a network find each other by name. List it after the plugin that attaches the container. The program
-cnm-resolver, which is installed with the plugins, answers their questions at 127.0.0.11.
+cnm-resolver, which is installed with the plugins, answers their queries at 127.0.0.11.
 Keys:
   domainName  optional domain of the containers' names, e.g. dns.podman: web is also web.dns.podman
-  internal    true: the host forwards no queries for other names. Default: the setting of the bridge or overlay; other
+  internal    true: the host forwards no queries to upstream servers. Default: the setting of the bridge or overlay; other
               networks are internal if they have no route to a gateway
 A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
 aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly

@@ -19,7 +19,7 @@ const DPDK_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
 pub(crate) enum Device {
     Name(String),
     Mac(Mac),
-    /// Folder of a device in `/sys`.
+    /// Directory of a device in `/sys`.
     Folder(PathBuf),
     /// PCI address.
     Pci(String),
@@ -94,7 +94,7 @@ impl Device {
             }
             Self::Pci(address) => {
                 let folder = Path::new(PCI).join(address);
-                // Virtio cards have one more folder.
+                // Virtio cards have one more directory.
                 let below = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
                 let virtio = below
                     .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("virtio")));
@@ -106,7 +106,7 @@ impl Device {
     }
 }
 
-/// Refuses a name that would lead out of its folder.
+/// Refuses a name that would lead out of its directory.
 fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
     if name.contains('/') || name == "." || name == ".." {
         return Err(Error::config(format!("{key}: expected the name of a device, got {name:?}")));
@@ -114,7 +114,7 @@ fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The first entry of a folder, by name.
+/// The first entry of a directory, by name.
 fn first_entry(folder: &Path) -> Option<String> {
     let entries = fs::read_dir(folder).ok()?.flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).min()

@@ -31,7 +31,7 @@ Keys:
                         publish the ports only for packets that match these conditions, in the syntax of nft or iptables
   markMasqBit           iptables only: bit of the packet mark for packets to masquerade, 13 by default
   externalSetMarkChain  iptables only: your own chain that sets this mark
-  ingress               true: all hosts of the overlay publish the ports, and connections are spread over all containers that have
+  ingress               true: all hosts of the overlay publish the ports, and connections are load-balanced over all that have
                         them. The entry of vxlan-overlay needs this key, too
 If a port is already published for another container, ADD fails and names that container.";
     const KEYS: &'static [&'static str] = &[

@@ -8,7 +8,7 @@ use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 
 use crate::{allowlist, sysctl};
 
-/// Default of `dataDir`, where the original values are saved. The reference plugin uses the same folder.
+/// Default of `dataDir`, where the original values are saved. The reference plugin uses the same directory.
 const FOLDER: &str = "/run/cni/tuning";
 /// Where a MAC address can be requested. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] =

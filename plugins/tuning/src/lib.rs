@@ -21,7 +21,7 @@ Keys:
   sysctl    {name: value}; names begin with net. and have dots or slashes. IFNAME is replaced by the interface's name
   mac, mtu, promisc, allmulti, txQLen
             attributes of the interface. DEL restores them
-  dataDir   folder for the original attributes, /run/cni/tuning by default
+  dataDir   directory for the original attributes, /run/cni/tuning by default
   unreachable
             list of subnets that get a route of this type in the container. DEL deletes the routes
 args.cni may have the same sysctls and attributes. mac may also be in CNI_ARGS and runtimeConfig. If it is given more

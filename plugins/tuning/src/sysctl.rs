@@ -1,6 +1,6 @@
 //! Converts names of sysctls to paths below `/proc/sys`.
 
-/// Folders below `/proc/sys/net/ipv4` and `ipv6` that contain a folder for each interface.
+/// Directories below `/proc/sys/net/ipv4` and `ipv6` that contain a directory for each interface.
 const INTERFACE_FOLDERS: [&str; 2] = ["conf", "neigh"];
 /// The first occurrence in a name is replaced by the name of the container's interface.
 const PLACEHOLDER: &str = "IFNAME";

@@ -154,7 +154,7 @@ impl Bench {
         row("host joins a network with 1,000 containers", "up to 30 s", &milliseconds(times[0]));
     }
 
-    /// Processor time of the agents for one new container, with the kernel and the names. There are more than 1,000
+    /// CPU time of the agents for one new container, with the kernel and the names. There are more than 1,000
     /// already.
     fn cost(&self) {
         // The agents compare everything every ten seconds. That must happen equally often with and without new

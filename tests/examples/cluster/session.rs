@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 
-/// The folder of the commands `h1`, `h2`, … on each host.
+/// The directory of the commands `h1`, `h2`, … on each host.
 const COMMANDS: &str = "/run/cluster";
 
 /// The settings of an interactive bash: the user's own, and a prompt with the host's name.
@@ -94,7 +94,7 @@ fn commands(cluster: &Cluster) -> Vec<(String, String)> {
     for place in [cluster.router() as &Namespace, cluster.outside() as &Namespace] {
         commands.push((place.label().to_owned(), script(place)));
     }
-    // Do not put the plugins' folder in PATH: it has a program `bridge`, and so has iproute2.
+    // Do not put the plugins' directory in PATH: it has a program `bridge`, and so has iproute2.
     commands.push(("cnm".into(), format!("#!/bin/sh\nexec {}/cnm \"$@\"\n", plugins.folder())));
     commands.push(("map".into(), format!("#!/bin/sh\nexec cat {COMMANDS}/map.txt\n")));
     commands

@@ -87,7 +87,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         });
     }
 
-    /// Writes the network's file. containerd notices only files that are renamed within the folder.
+    /// Writes the network's file. containerd notices only files that are renamed within the directory.
     ///
     /// # Panics
     /// If that fails.
@@ -97,7 +97,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         fs::rename(&fresh, &file).expect("rename a network");
     }
 
-    /// Changes the folder of the plugins, as an upgrade does, and restarts containerd.
+    /// Changes the directory of the plugins, as an upgrade does, and restarts containerd.
     ///
     /// # Panics
     /// If it does not start.

@@ -13,7 +13,7 @@ use tonic_prost::ProstCodec;
 
 pub use messages::{PodConfig, Protocol};
 
-/// The time limit of a call: kubelet's for `RunPodSandbox`.
+/// The timeout of a call: kubelet's for `RunPodSandbox`.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The messages of `runtime.v1` with the fields that the tests use. Numbers and meanings are those of `api.proto` in

@@ -22,7 +22,8 @@ pub struct Docker<H: Deref<Target = Host> = Box<Host>> {
 }
 
 impl<H: Deref<Target = Host>> Docker<H> {
-    /// Starts the driver and Docker on a host whose root folder is [`Root::with_docker`](cnm_tests::Root::with_docker).
+    /// Starts the driver and Docker on a host whose root file system is
+    /// [`Root::with_docker`](cnm_tests::Root::with_docker).
     ///
     /// # Panics
     /// If a program is missing or does not start.

@@ -15,7 +15,7 @@ use crate::Machine;
 /// The commands in the image.
 const APPLETS: &[&str] = &["sh", "sleep", "ip", "cat", "nslookup"];
 
-/// Writes a tar archive with the root folder of a container.
+/// Writes a tar archive with the root file system of a container.
 ///
 /// # Panics
 /// If there is no static busybox.

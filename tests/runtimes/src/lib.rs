@@ -1,8 +1,8 @@
 //! Container runtimes for the tests: containerd with a CRI client, `ctr`, podman and Docker. `cnm_tests::Chain` makes
 //! the calls of runtimes that Debian does not have (nerdctl, CRI-O).
 //!
-//! Each runtime has its own PID namespace, folder and sockets. It ends with the test and does not affect the machine's
-//! runtimes.
+//! Each runtime has its own PID namespace, directory and sockets. It ends with the test and does not affect the
+//! machine's runtimes.
 
 #![forbid(unsafe_code)]
 

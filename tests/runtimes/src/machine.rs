@@ -21,7 +21,7 @@ const RUNTIME_FILES: &[&str] = &[
     "file /run/runc/",
 ];
 
-/// A [`Host`] with a PID namespace, a temporary folder and a control group. The test also sees mounts in `/run` that
+/// A [`Host`] with a PID namespace, a temporary directory and a control group. The test also sees mounts in `/run` that
 /// runtimes create, e.g. network namespaces.
 ///
 /// `H` is `&Host` if the host belongs to a cluster.
@@ -85,13 +85,13 @@ impl<H: Deref<Target = Host>> Machine<H> {
         Self { unshare: Mutex::new(Some(unshare)), alive, init, folder, host }
     }
 
-    /// A path in the temporary folder.
+    /// A path in the temporary directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// A path in the temporary folder as text.
+    /// A path in the temporary directory as text.
     #[must_use]
     pub fn file(&self, name: &str) -> String {
         self.path(name).display().to_string()

@@ -10,7 +10,7 @@ use crate::{Machine, image};
 
 /// What podman needs.
 const PROGRAMS: &[&str] = &["podman", "conmon", "runc"];
-/// The folder of netavark's drivers, as in the Makefile.
+/// The directory of netavark's drivers, as in the Makefile.
 const DRIVERS: &str = "/usr/local/libexec/netavark";
 
 /// podman on its own machine, with the image `local/busybox`.
@@ -33,14 +33,14 @@ impl Podman {
         Self::with_image(machine)
     }
 
-    /// Changes the folder of the plugins, as an upgrade does.
+    /// Changes the directory of the plugins, as an upgrade does.
     pub fn use_plugins(&self, plugins: &Plugins) {
         write_config(&self.machine, &cni_settings(&self.machine, plugins));
     }
 }
 
 impl<H: Deref<Target = Host>> Podman<H> {
-    /// Prepares podman 5 or 6 and its image on a host whose root folder is
+    /// Prepares podman 5 or 6 and its image on a host whose root file system is
     /// [`Root::with_podman`](cnm_tests::Root::with_podman). Our drivers are installed.
     ///
     /// # Panics

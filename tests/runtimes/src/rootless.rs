@@ -7,7 +7,7 @@ use cnm_tests::{Finished, Host, Root};
 use crate::podman::mount_control_groups;
 use crate::{Machine, image};
 
-/// The user's home folder.
+/// The user's home directory.
 const HOME: &str = "/home/joe";
 /// The user's `XDG_RUNTIME_DIR`.
 const RUNTIME_FOLDER: &str = "/run/user/1000";
@@ -22,7 +22,7 @@ impl RootlessPodman {
     /// Creates the user, and prepares podman and its image.
     ///
     /// # Panics
-    /// If the root folder is missing, or the image cannot be imported.
+    /// If the root file system is missing, or the image cannot be imported.
     #[must_use]
     #[track_caller]
     pub fn new() -> Self {
@@ -35,7 +35,7 @@ impl RootlessPodman {
             "/etc/containers/containers.conf",
             "[engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\nruntime = \"runc\"\n[containers]\npids_limit = 0\n",
         );
-        // The user may not be allowed to read the folder with the built programs.
+        // The user may not be allowed to read the directory with the built programs.
         let plugins = machine.plugins().folder();
         let archive = image::root_archive(&machine);
         for line in [

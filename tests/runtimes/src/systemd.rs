@@ -20,7 +20,7 @@ exec unshare --cgroup --ipc --uts --mount --pid --fork --kill-child --propagatio
 /// Starts systemd. It cannot change devices, sysctls (except those of the network namespace), control groups and
 /// temporary files of the machine.
 ///
-/// systemd deletes everything in `/tmp` when it starts, and hosts of tests share the folder for temporary files with
+/// systemd deletes everything in `/tmp` when it starts, and hosts of tests share the directory for temporary files with
 /// the machine. So both are hidden first. `sh -e` ends if that fails.
 const BOOT: &str = r#"
 read -r pid rest </proc/self/stat

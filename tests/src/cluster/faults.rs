@@ -162,7 +162,7 @@ impl Cluster {
         drop(node);
     }
 
-    /// Replaces a stopped host by a new one with the same addresses and empty folders.
+    /// Replaces a stopped host by a new one with the same addresses and empty directories.
     ///
     /// # Panics
     /// If it has not been stopped.

@@ -120,7 +120,7 @@ impl Plan {
         self
     }
 
-    /// Gives the hosts another root folder than the machine's.
+    /// Gives the hosts another root file system than the machine's.
     #[must_use]
     pub fn root(mut self, root: &Root) -> Self {
         self.root = Some(root.clone());

@@ -100,8 +100,8 @@ fn containers_in_a_vlan_reach_the_outside() {
     }
 }
 
-/// Hosts with Docker or Kubernetes enable `bridge-nf-call-iptables`. `docs/reference/firewall-rules.md` has nftables rules for them, which
-/// this test applies. If the first part of the test fails, the rules are no longer necessary.
+/// Hosts with Docker or Kubernetes enable `bridge-nf-call-iptables`. `docs/reference/firewall-rules.md` has nftables
+/// rules for them, which this test applies. If the first part of the test fails, the rules are no longer necessary.
 #[test]
 fn with_bridge_nf_call_iptables_the_documented_rules_masquerade_vlans() {
     require_features(&[Feature::VlanFiltering]);

@@ -8,7 +8,7 @@ use std::process::Command;
 use cnm_tests::Plugins;
 use tempfile::TempDir;
 
-/// Creates a folder like `bin`, with the plugins under test and `cnm`.
+/// Creates a directory like `bin`, with the plugins under test and `cnm`.
 fn create_bin() -> TempDir {
     let bin = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(Plugins::under_test().folder()).unwrap() {
@@ -17,7 +17,7 @@ fn create_bin() -> TempDir {
     }
     let cnm = bin.path().join("cnm");
     let _ = fs::remove_file(&cnm);
-    // Copied, because `cnm` searches for plugins in the folder of its executable, and resolves links.
+    // Copied, because `cnm` searches for plugins in the directory of its executable, and resolves links.
     fs::copy(crate::test_host::cnm_program(), cnm).unwrap();
     bin
 }

@@ -1,6 +1,6 @@
 //! Tests of the command `cnm`: how it calls plugins, what it saves, and what it prints.
 //!
-//! Most plugins are shell scripts that record their calls. The real plugins are in the folder `CNM_TEST_BIN`.
+//! Most plugins are shell scripts that record their calls. The real plugins are in the directory `CNM_TEST_BIN`.
 
 #![expect(clippy::unwrap_used, reason = "a panic is a failed test")]
 

@@ -28,7 +28,7 @@ VERSION) echo '{"cniVersion":"1.0.0","supportedVersions":["0.4.0","1.0.0"]}' ;;
 esac
 "#;
 
-/// A host with the folders `/run/conf` (`NETCONFPATH`) and `/run/plugins` (the first folder of `CNI_PATH`).
+/// A host with the directories `/run/conf` (`NETCONFPATH`) and `/run/plugins` (the first directory of `CNI_PATH`).
 pub(crate) struct TestHost {
     host: Host,
     variables: Vec<(String, String)>,

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-/// Runs a copy of `cnm` as a user without privileges, who may not be able to read the folder of the project.
+/// Runs a copy of `cnm` as a user without privileges, who may not be able to read the directory of the project.
 fn as_nobody(host: &TestHost, line: &str) -> Finished {
     host.run(&format!("install -D {} /run/own/cnm", crate::test_host::cnm_program()));
     let user = "setpriv --reuid=65534 --regid=65534 --clear-groups";

@@ -2,10 +2,10 @@
 
 use cnm_tests::{Finished, Host};
 
-/// A folder that only the test's host sees, but also the scripts. (They refuse `/run`.)
+/// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
 const FOLDER: &str = "/var/lib/cni";
 
-/// Runs a job for at most this number of seconds. `qemu` is a script in place of QEMU; the job's folder is `$JOB`.
+/// Runs a job for at most this number of seconds. `qemu` is a script in place of QEMU; the job's directory is `$JOB`.
 fn run_job(qemu: &str, seconds: u32) -> Finished {
     let host = Host::new();
     host.write_file(&format!("{FOLDER}/vm/kernel/release"), "6.1.0");

@@ -3,7 +3,7 @@
 
 use cnm_tests::{Finished, Host};
 
-/// A folder that only the test's host sees, but also the scripts. (They refuse `/run`.)
+/// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
 const FOLDER: &str = "/var/lib/cni";
 
 /// The stub of QEMU for a virtual machine in which both tests have passed.
@@ -43,7 +43,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
     }
     host.write_file(&format!("{FOLDER}/vm/job/log"), "of another run");
     host.write_file(&format!("{FOLDER}/vm/job/exit-status"), "0");
-    // PATH is a folder with only the necessary programs, so that others can be missing.
+    // PATH is a directory with only the necessary programs, so that others can be missing.
     for program in
         "sh env jq sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
             .split(' ')

@@ -9,7 +9,7 @@ mod store;
 
 use cnm_tests::{AddResult, Conf, Host, Outcome};
 
-/// The folder of the test network's reserved addresses.
+/// The directory of the test network's reserved addresses.
 const STORE: &str = "/var/lib/cni/networks/pool";
 
 /// The test network `pool`, without addresses.

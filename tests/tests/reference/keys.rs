@@ -68,7 +68,7 @@ fn all_plugins_and_keys_of_the_reference_exist() {
     compare(&Plugins::reference());
 }
 
-/// Compares the plugins under test with those in the folder of `reference`.
+/// Compares the plugins under test with those in the directory of `reference`.
 #[track_caller]
 pub(crate) fn compare(reference: &Plugins) {
     let (host, ours) = (Host::new(), Plugins::under_test());

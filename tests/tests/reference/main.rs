@@ -26,8 +26,8 @@ fn results_and_state_equal_those_of_the_reference_plugins() {
     compare(&Plugins::reference(), &cases::all(), &[], &[DIFFERENCES, OLDER_DIFFERENCES]);
 }
 
-/// Runs the cases with our plugins and with `reference`. All differences must be in `accepted` or `required`, and each
-/// of `required` must occur.
+/// Runs the cases with cnm's plugins and with `reference`. All differences must be in `accepted` or `required`, and
+/// each of `required` must occur.
 #[track_caller]
 fn compare(reference: &Plugins, cases: &[Case], accepted: &[&[Difference]], required: &[&[Difference]]) {
     let [accepted, required] = [accepted, required].map(|lists| lists.iter().copied().flatten().collect::<Vec<_>>());

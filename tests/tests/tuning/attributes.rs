@@ -37,7 +37,7 @@ fn add_changes_attributes_and_del_restores_them() {
     );
     host.del(&all_attributes().prev_result(&result), &one).succeeds_silently();
     assert_eq!(host.list_folder(FOLDER), Vec::<String>::new());
-    // The folder of the saved values stays.
+    // The directory of the saved values stays.
     let mut expected = before.clone();
     for folder in ["file /run/cni/", "file /run/cni/tuning/"] {
         if let Some(mode) = host.snapshot().entries().get(folder) {

@@ -9,7 +9,7 @@ mod sysctls;
 
 use cnm_tests::Conf;
 
-/// The folder of the files in which the original values are saved.
+/// The directory of the files in which the original values are saved.
 const FOLDER: &str = "/run/cni/tuning";
 
 /// A network with IPv4 and IPv6.

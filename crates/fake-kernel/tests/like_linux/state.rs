@@ -12,7 +12,7 @@ use crate::requests::{MACS, SYSCTLS, TARGETS};
 
 /// How often the state of Linux is read until its background work is done. Link watch needs up to a second.
 ///
-/// This is no time limit, because other tests may hold the kernel's lock for network changes (RTNL) for seconds. Then
+/// This is no timeout, because other tests may hold the kernel's lock for network changes (RTNL) for seconds. Then
 /// the background work has to wait, but each request of this test, too.
 const ATTEMPTS: usize = 400;
 

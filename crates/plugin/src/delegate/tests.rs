@@ -6,7 +6,7 @@ use cni::{Code, Version};
 
 use super::*;
 
-/// A folder with plugins that are shell scripts.
+/// A directory with plugins that are shell scripts.
 struct Folder(tempfile::TempDir);
 
 impl Folder {

@@ -35,10 +35,10 @@ fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni::Erro
     crate::combine(&store.errors)
 }
 
-/// What is in the network's folder before the fault.
+/// What is in the network's directory before the fault.
 #[derive(Debug, Clone, Copy)]
 enum Before {
-    /// The folder is missing.
+    /// The directory is missing.
     NoFolder,
     /// Two containers, and an index.
     Index,
@@ -70,7 +70,7 @@ fn prepare(data: &Path, before: Before) {
     }
 }
 
-/// Checks the folder after a fault: all files are complete, every address can be reserved, and the index is right or
+/// Checks the directory after a fault: all files are complete, every address can be reserved, and the index is right or
 /// not used.
 fn assert_usable(data: &Path, context: &str) {
     for (name, content) in reservations(data) {
@@ -93,7 +93,7 @@ fn assert_usable(data: &Path, context: &str) {
 }
 
 /// Runs `act` with a fault at its first system call, at its second, and so on until it makes no more calls. Does so for
-/// each initial content of the folder.
+/// each initial content of the directory.
 fn at_every_call(verb: &str, fault: Fault, act: impl Fn(&Path, &Store<FaultyFiles>, &str)) {
     for before in ALL {
         for at in 0..=MAX_CALLS {

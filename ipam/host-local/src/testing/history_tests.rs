@@ -14,7 +14,7 @@ use crate::file_system::HostFiles;
 use crate::owner::{Owner, Reservation};
 use crate::range::{self, RangeConf, RangeSet};
 
-/// A change of the folder. Containers and addresses are numbers.
+/// A change of the directory. Containers and addresses are numbers.
 #[derive(Debug, Clone)]
 enum Step {
     Add(u8),
@@ -77,7 +77,7 @@ fn owner(container: u8) -> Owner {
     Owner::new(&format!("c{container}"), "eth0")
 }
 
-/// What the folder should contain.
+/// What the directory should contain.
 #[derive(Debug, Default)]
 struct Model {
     files: BTreeMap<Address, String>,
@@ -146,7 +146,7 @@ fn is_valid(reservation: Reservation<'_>, valid: &BTreeSet<u8>) -> bool {
     }
 }
 
-/// Applies a step to the folder and the model, and compares the results.
+/// Applies a step to the directory and the model, and compares the results.
 fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseError> {
     let store = store(data, HostFiles);
     let folder = &store.paths.folder;

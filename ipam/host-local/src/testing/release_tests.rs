@@ -1,4 +1,4 @@
-//! DEL, CHECK, GC and STATUS, and unusual files in the folder.
+//! DEL, CHECK, GC and STATUS, and unusual files in the directory.
 
 use std::fs::{self, File};
 use std::path::Path;

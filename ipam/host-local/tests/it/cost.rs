@@ -32,7 +32,7 @@ fn create_reservations(data: &Path, count: u32) {
     }
 }
 
-/// Counts the system calls of the plugin. It must not list the folder, nor make more calls than `limit`.
+/// Counts the system calls of the plugin. It must not list the directory, nor make more calls than `limit`.
 fn count_calls(verb: &str, container: &str, conf: &str, limit: usize) -> usize {
     let calls = trace(verb, container, conf);
     let text = calls.join("\n");

@@ -1,10 +1,10 @@
-//! The folders are on different, read-only or overlay file systems.
+//! The directories are on different, read-only or overlay file systems.
 
 use std::process::Command;
 
 use crate::support::OURS;
 
-/// Runs a shell script in a new mount namespace. There, `$P` is the plugin, `$D` the data folder, and `call VERB ID`
+/// Runs a shell script in a new mount namespace. There, `$P` is the plugin, `$D` the data directory, and `call VERB ID`
 /// calls the plugin for the network `net`.
 fn run_script(script: &str) {
     let data = tempfile::tempdir().expect("a folder");

@@ -1,4 +1,4 @@
-//! Compares the results with those of the reference plugin, and uses both on the same folder.
+//! Compares the results with those of the reference plugin, and uses both on the same directory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

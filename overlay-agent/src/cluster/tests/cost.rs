@@ -13,12 +13,12 @@ use crate::names;
 
 const HOSTS: u16 = 300;
 const CONTAINERS: u16 = 50;
-/// New containers. They are many at a time, because the processor time without any changes varies.
+/// New containers. They are many at a time, because the CPU time without any changes varies.
 const CHANGES: u16 = 400;
 /// The time between two of them.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Processor time of this process. The kernel counts in steps of 10 ms.
+/// CPU time of this process. The kernel counts in steps of 10 ms.
 fn processor_time() -> Duration {
     let text = fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap().split_whitespace().collect();
@@ -26,7 +26,7 @@ fn processor_time() -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// Processor time and bytes of all hosts.
+/// CPU time and bytes of all hosts.
 fn used(lab: &Lab) -> (Duration, u64) {
     let agents = lab.hosts.iter().filter_map(|host| host.agent.as_ref());
     let bytes = agents.map(|agent| agent.members.statistics()).map(|statistics| statistics.sent + statistics.received);

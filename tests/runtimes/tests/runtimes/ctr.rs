@@ -4,10 +4,10 @@ use cnm_runtime_tests::Containerd;
 use cnm_tests::{OUTSIDE, eventually};
 use serde_json::json;
 
-/// The folders in which `ctr` of Debian and of upstream searches plugins.
+/// The directories in which `ctr` of Debian and of upstream searches plugins.
 const FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
 
-/// Starts containerd, and writes a network and mounts our plugins where `ctr` searches them.
+/// Starts containerd, and writes a network and mounts cnm's plugins where `ctr` searches them.
 fn start_containerd() -> Containerd {
     let containerd = Containerd::without_network();
     let network = json!({

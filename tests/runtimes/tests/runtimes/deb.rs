@@ -32,7 +32,7 @@ fn hosts_with_package() -> impl Iterator<Item = Host> {
     })
 }
 
-/// Path, type and target of everything in the folders to which the package writes.
+/// Path, type and target of everything in the directories to which the package writes.
 fn list_files(host: &Host) -> BTreeSet<String> {
     host.run("find /etc /usr /var/lib/systemd -printf %p:%y:%l\\n").lines().map(String::from).collect()
 }
@@ -48,7 +48,7 @@ fn assert_restored(host: &Host, before: &BTreeSet<String>) {
 #[test]
 fn the_demonstration_succeeds_with_the_installed_programs() {
     for host in hosts_with_package() {
-        // The temporary folder is visible on the host.
+        // The temporary directory is visible on the host.
         let copy = tempfile::tempdir().expect("a temporary folder");
         let copy = copy.path().display();
         let project = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");

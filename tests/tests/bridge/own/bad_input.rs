@@ -152,7 +152,7 @@ fn container_ids_and_network_names_are_checked() {
     host.call("ADD", &nat_network(), &one).container(&long).run().succeeds();
     host.call("DEL", &nat_network(), &one).container(&long).run().succeeds_silently();
     host.assert_unchanged(&before);
-    // A network's name is also the name of a folder, which has at most 255 bytes.
+    // A network's name is also the name of a directory, which has at most 255 bytes.
     let named = Conf::bridge("web").with("name", long.as_str()).subnet(V4);
     let result = host.add(&named, &one).result();
     assert_eq!(host.reserved_addresses(&long), ["10.1.2.2"]);

@@ -95,7 +95,7 @@ fn add_fails_if_the_bridge_has_the_gateway_of_another_network() {
     let other = Conf::bridge("web").with("name", "other").with("isGateway", true).subnet("10.9.9.0/24");
     let failure = host.add(&other, &two).fails();
     failure.assert_contains(&["br-web", "already has an IP address different from 10.9.9.1/24", "10.1.2.1"]);
-    // The folder of host-local is created before the bridge is checked.
+    // The directory of host-local is created before the bridge is checked.
     let rest = |state: cnm_tests::Snapshot| {
         state.without(&["file /var/lib/cni/networks/other", "file /var/lib/cni/networks/.other"])
     };

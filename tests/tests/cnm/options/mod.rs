@@ -1,8 +1,8 @@
 //! Every option of `docker network create` and `connect`, of `podman network create` and `connect`, and of their
 //! network drivers.
 //!
-//! Each works, which a function here shows by its effect, or docs/reference/network-options.md says why not. The folder `names` has the
-//! lists of options of the programs and their drivers.
+//! Each works, which a function here shows by its effect, or docs/reference/network-options.md says why not. The
+//! directory `names` has the lists of options of the programs and their drivers.
 
 mod connect;
 mod create;

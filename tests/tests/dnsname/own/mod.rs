@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use cnm_tests::{AddResult, Call, Conf, Host, Outcome, Sandbox};
 use serde_json::json;
 
-/// The folder with the names.
+/// The directory with the names.
 const FOLDER: &str = "/run/cnm-dns/networks";
 
 /// A bridge network on which containers find each other by name.

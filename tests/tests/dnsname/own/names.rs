@@ -51,7 +51,7 @@ fn a_name_of_two_containers_has_the_addresses_of_both_in_any_order() {
     let (one, two) = (web.attach(&host, "one", &["app"]), web.attach(&host, "two", &["app"]));
     let both = [one.addresses(), two.addresses()].concat();
     one.sandbox.assert_resolves(RESOLVER, "app", &both);
-    // With 100 questions, a wrong result has a probability of 2^-99.
+    // With 100 queries, a wrong result has a probability of 2^-99.
     let first = || one.sandbox.resolve_in_order(RESOLVER, "app").expect("an answer")[0];
     let firsts: std::collections::BTreeSet<IpAddr> = (0..100).map(|_| first()).collect();
     assert_eq!(firsts.len(), 2, "{firsts:?}");

@@ -1,4 +1,4 @@
-//! All hosts have the same configuration: each assigns addresses of its own part of the subnet, and is the gateway with
+//! All hosts have the same configuration: each assigns addresses of its own host subnet, and is the gateway with
 //! its own address.
 
 use cnm_tests::Conf;

@@ -81,7 +81,7 @@ fn assert_overlays_work(commit: &str) {
     }
 }
 
-/// Hosts of 1d1cf5d do not claim their part of the subnet: their address selects it.
+/// Hosts of 1d1cf5d do not claim their host subnet: their address selects it.
 #[test]
 fn hosts_of_both_versions_have_different_parts_of_the_subnet() {
     let (old, new) = (Plugins::released("1d1cf5d"), Plugins::under_test());

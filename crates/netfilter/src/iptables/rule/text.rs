@@ -141,12 +141,12 @@ fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     (quoted.len() + 1, value.into())
 }
 
-/// The option that adds a comment. A text of more than 255 bytes is cut, because iptables refuses it.
+/// The option that adds a comment. A string of more than 255 bytes is cut, because iptables refuses it.
 pub(crate) fn comment(text: &str) -> String {
     format!("-m comment --comment {}", quote(cut(text, COMMENT_LENGTH)))
 }
 
-/// The option that adds a comment. A text of more than 255 bytes is cut, and ends with `...`.
+/// The option that adds a comment. A string of more than 255 bytes is cut, and ends with `...`.
 pub(crate) fn comment_with_ellipsis(text: &str) -> String {
     match text.len() {
         0..=COMMENT_LENGTH => comment(text),

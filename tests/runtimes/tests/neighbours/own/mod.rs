@@ -36,7 +36,7 @@ impl Stage<'_> {
 
 /// A program or a setting of the host.
 trait Neighbour: Sized {
-    /// The root folder with the program; `None` is that of this machine.
+    /// The root file system with the program; `None` is that of this machine.
     fn root() -> Option<Root> {
         None
     }

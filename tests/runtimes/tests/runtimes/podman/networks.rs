@@ -68,7 +68,7 @@ fn a_created_network_has_its_subnet_and_is_deleted_with_its_bridge() {
     podman.remove_container("two");
     podman.command("network rm web");
     assert_eq!(podman.links().len(), 1, "only lo: {:?}", podman.links());
-    // Forwarding stays enabled. Empty firewall tables and folders stay.
+    // Forwarding stays enabled. Empty firewall tables and directories stay.
     let kept = ["host sysctl", "host firewall", "host iptables", "file /var/lib/cni", "file /run/cnm-dns/"];
     assert_eq!(before.without(&kept).compare(&podman.snapshot().without(&kept)), Ok(()));
     for folder in ["results", "networks/web"] {
@@ -222,7 +222,7 @@ fn network_reload_restores_deleted_firewall_rules() {
     container.assert_reaches(OUTSIDE[0]);
     drop((container, echo));
     podman.remove_container("web");
-    // The reference plugin `tuning` leaves an empty folder.
+    // The reference plugin `tuning` leaves an empty directory.
     let changed = ["host firewall", "host iptables", "file /run/cni/"];
     assert_eq!(before.without(&changed).compare(&podman.snapshot().without(&changed)), Ok(()));
 }

@@ -15,7 +15,7 @@ fn packets_are_forwarded_while_an_agent_is_killed_and_started_again() {
     // A ping each 20 ms for 6 seconds, in both directions.
     let pings = [(0, 1), (1, 0)].map(|(from, to)| containers[from].sandbox.start_pings(containers[to].ip, 300, 20));
     fabric.plane.kill(fabric.cluster.host(2));
-    // Longer than other hosts wait for a silent host.
+    // Longer than other hosts wait for an unreachable host.
     eventually("the others notice that the agent is silent", || {
         let status = fabric.plane.status(fabric.cluster.host(1));
         let silent = status["hosts"].as_array().is_some_and(|hosts| hosts.iter().any(|host| host["alive"] == false));
@@ -50,7 +50,7 @@ fn a_host_that_two_others_cannot_reach_from_each_other_is_not_dead() {
     std::thread::sleep(Duration::from_secs(9));
     drop(recorder);
     for number in [2, 3] {
-        // An agent that gets no processor time for a second counts as silent until its next message.
+        // An agent that gets no CPU time for a second counts as silent until its next message.
         eventually("all hosts are alive", || {
             let status = fabric.plane.status(fabric.cluster.host(number));
             let hosts = status["hosts"].as_array().expect("the hosts");
@@ -153,7 +153,7 @@ fn the_same_command_on_each_host_creates_one_network() {
     two.assert_reaches(first);
 }
 
-/// The agents hear each other, and the hosts answer pings. So only packets of the overlay itself show it.
+/// The agents get each other's heartbeats, and the hosts answer pings. So only packets of the overlay itself show it.
 #[test]
 fn a_firewall_that_drops_vxlan_packets_is_reported() {
     let fabric = Fabric::<Agents>::with_hosts(3);

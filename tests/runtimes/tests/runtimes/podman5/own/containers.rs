@@ -58,7 +58,7 @@ fn containers_are_connected_and_disconnected_while_they_run() {
     // podman's own driver and ours for the same container.
     podman.command("network create --subnet 10.89.44.0/24 builtin");
     let container = podman.run_container("one", "--network web --network builtin");
-    // host-local keeps the folder of a network that was used.
+    // host-local keeps the directory of a network that was used.
     let kept = ["file /var/lib/cni"];
     let before = podman.snapshot().without(&kept);
     podman.command("network connect --ip 10.89.43.7 db one");

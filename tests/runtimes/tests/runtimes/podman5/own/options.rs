@@ -74,7 +74,7 @@ fn podman_connects_a_container_after_cnm() {
     podman.remove_container("one");
 }
 
-/// What docs/options.md says about `host_binding_ipv4`.
+/// What docs/reference/network-options.md says about `host_binding_ipv4`.
 #[test]
 fn ports_are_published_at_the_address_of_the_network() {
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));

@@ -65,7 +65,7 @@ fn a_new_network_has_the_mtu_of_the_way_out() {
 fn cnm_reaches_the_users_containers_without_root() {
     let podman = RootlessPodman::new();
     let cnm = |line: &str| podman.try_run_as_user(&format!("/opt/cni/bin/cnm {line}"));
-    // The folder of root's networks, which the user may not read, is not mentioned.
+    // The directory of root's networks, which the user may not read, is not mentioned.
     let created = podman.try_command("network create -d cnm-bridge --subnet 10.89.74.0/24 web");
     assert_eq!((created.text().trim(), created.error_text().as_str()), ("web", ""));
     podman.command("run -d --name one --network web local/busybox sleep 1000");
