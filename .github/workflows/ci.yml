@@ -50,7 +50,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-all", "test-podman6", "test-reference"]' || '["test-all"]') }}
+        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-all", "test-podman6", "test-reference", "test-arm64"]' || '["test-all"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
     steps:
@@ -58,10 +58,15 @@ jobs:
         with:
           # The tests of upgrades build released commits.
           fetch-depth: 0
+      # For scripts/kubernetes.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The tests are written for Debian's packages. They need namespaces and the kernel's modules, so the container is privileged.
       - name: make ${{ matrix.target }}
         run: |
           docker run --rm --privileged --init --volume "$PWD:/cnm" --volume /lib/modules:/lib/modules:ro --workdir /cnm \
+            --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
             --env CARGO_INCREMENTAL --env CARGO_PROFILE_DEV_DEBUG --env PROPTEST_RNG_SEED rust:1-bookworm sh -ec '
               git config --global --add safe.directory /cnm
               cargo install --locked cargo-nextest
