@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use nix::sys::signal::{Signal, kill};
@@ -333,7 +334,14 @@ impl Host {
     #[track_caller]
     pub fn kill_processes(&self, text: &str) {
         for (id, _) in self.processes().into_iter().filter(|(_, line)| line.contains(text)) {
-            self.run(&format!("kill -KILL {id}"));
+            // It may have ended by itself.
+            let _ = kill(Pid::from_raw(id), Signal::SIGKILL);
+            // Its sockets are open until its last thread has ended.
+            eventually(&format!("process {id} has ended"), || {
+                let threads = fs::read_dir(format!("/proc/{id}/task")).into_iter().flatten().count();
+                let state = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
+                if threads == 0 || (threads == 1 && state.contains(") Z ")) { Ok(()) } else { Err(state) }
+            });
         }
     }
 
@@ -381,12 +389,21 @@ impl Drop for Host {
     /// runs until the last container is disconnected, and the process with the DHCP leases, because it notices a little
     /// later that it has none.
     fn drop(&mut self) {
+        let is_daemon = |command: &str| ["cnm-resolver", "dhcp daemon"].iter().any(|name| command.contains(name));
         let mut left = self.processes();
+        // The child of a DEL ends when the kernel has freed the link.
+        let deadline = Instant::now() + Duration::from_secs(if thread::panicking() { 0 } else { 20 });
+        while left.iter().any(|(_, command)| !is_daemon(command)) && Instant::now() < deadline {
+            #[expect(clippy::disallowed_methods, reason = "they are no children of this process")]
+            thread::sleep(Duration::from_millis(10));
+            left = self.processes();
+        }
+
         for (pid, _) in &left {
             // It is in a namespace of this test, so this test has started it.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
-        left.retain(|(_, command)| !["cnm-resolver", "dhcp daemon"].iter().any(|name| command.contains(name)));
+        left.retain(|(_, command)| !is_daemon(command));
         if !left.is_empty() && !thread::panicking() {
             panic!("processes are left in the test's namespaces: {left:?}");
         }

@@ -20,6 +20,8 @@ fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Containe
     host.write_file(&format!("{FOLDER}/web"), names);
     host.write_file("/run/cnm-dns/server.lock", "");
     host.run(&format!("/usr/lib/podman/aardvark-dns --config {FOLDER} --port 53 run"));
+    // Until it answers, SIGHUP would end it.
+    one.sandbox.assert_resolves(web.servers[0], name, &one.addresses());
     one
 }
 

@@ -43,8 +43,9 @@ impl Service {
     #[track_caller]
     pub(super) fn start(&mut self, host: usize, name: &str) {
         let container = self.fabric.attach(host, name);
-        self.fabric.host(host).add(&portmap("overlay").prev_result(&container.result), &container.sandbox).succeeds();
+        // It listens first. Otherwise the other hosts may learn that the port is closed after it has answered them.
         let server = NamedServer::start(&container.sandbox, 80, name);
+        self.fabric.host(host).add(&portmap("overlay").prev_result(&container.result), &container.sandbox).succeeds();
         self.containers.push((host, container, server));
     }
 

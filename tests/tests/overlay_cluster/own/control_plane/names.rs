@@ -111,6 +111,8 @@ fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
     first.run("rm -r /run/cnm-dns/sandboxes");
     first.write_file("/run/cnm-dns/server.lock", "");
     first.run("/usr/lib/podman/aardvark-dns --config /run/cnm-dns/networks --port 53 run");
+    // Until it answers, SIGHUP would end it.
+    hosts.assert_resolves(1, &one.sandbox, "web", &[one.ip]);
     let two = hosts.attach(2, "two", "db");
     hosts.assert_resolves(1, &one.sandbox, "db", &[two.ip]);
     // The first new container starts the resolver instead.
