@@ -36,15 +36,20 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
         Ok(socket) => socket,
         Err(error) => return vec![Err(error); changes.len()],
     };
-    let mut batch = socket.batch();
-    for (change, index) in changes.iter().zip(&indexes) {
-        if let Ok(index) = index {
-            encode(&mut batch, change, *index);
-        }
-    }
 
     let trace = Trace::start();
-    let answers = match socket.exchange(&batch, |_| {}) {
+    let answers = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
+        indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
+    } else {
+        let mut batch = socket.batch();
+        for (change, index) in changes.iter().zip(&indexes) {
+            if let Ok(index) = index {
+                encode(&mut batch, change, *index);
+            }
+        }
+        socket.exchange(&batch, |_| {})
+    };
+    let answers = match answers {
         Ok(answers) => answers,
         Err(error) => return vec![Err(KernelError::io(format!("send changes {netns}"), &error)); changes.len()],
     };
@@ -155,7 +160,7 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::DeleteRule(rule) => rule::delete(batch, rule),
         Change::AddSourceRule(rule) => rule::add_for_source(batch, rule),
         Change::DeleteSourceRule(rule) => rule::delete_for_source(batch, rule),
-        Change::DeleteLink(_) => link::delete(batch, index),
+        Change::DeleteLink(_) => _ = link::delete(batch, index),
         Change::DeleteGroup(group) => link::delete_group(batch, *group),
         Change::DeleteInOtherNetns(netns_id, index) => link::delete_in_other_netns(batch, *netns_id, *index),
     }

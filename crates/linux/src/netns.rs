@@ -143,6 +143,20 @@ impl Sandbox {
         &self.netns.path
     }
 
+    /// Whether it belongs to another user namespace than the machine's own, like those of rootless podman.
+    #[must_use]
+    pub fn is_in_user_namespace(&self) -> bool {
+        /// `PROC_USER_INIT_INO`.
+        const INITIAL: u64 = 0xefff_fffd;
+        // SAFETY: the request takes no argument; a result that is not negative is a new descriptor that nothing else
+        // owns.
+        let owner = unsafe {
+            let descriptor = libc::ioctl(self.netns.fd(), libc::NS_GET_USERNS);
+            (descriptor >= 0).then(|| File::from_raw_fd(descriptor))
+        };
+        owner.and_then(|owner| owner.metadata().ok()).is_none_or(|owner| owner.ino() != INITIAL)
+    }
+
     /// Runs `work` in the sandbox's network namespace.
     ///
     /// # Errors

@@ -95,6 +95,15 @@ pub(crate) fn lookup(sockets: &mut Sockets, netns: Netns, to: IpAddr) -> Result<
     sockets.get(netns, &what, &absent, |batch| request_lookup(batch, to), parse_lookup)
 }
 
+/// The index of the host's link with the default route, of IPv4 or else of IPv6.
+pub(crate) fn uplink(sockets: &mut Sockets) -> Result<Option<u32>, KernelError> {
+    let route = match lookup(sockets, Netns::Host, IPV4_DUMMY)? {
+        None => lookup(sockets, Netns::Host, FIRST_GLOBAL_IPV6)?,
+        route => route,
+    };
+    Ok(route.map(|route| route.link))
+}
+
 /// Whether an address belongs to the network namespace of the calling thread. Broadcast and multicast addresses do not.
 ///
 /// # Errors

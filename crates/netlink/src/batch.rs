@@ -55,6 +55,12 @@ impl Batch {
         self.bytes[at..at + 2].copy_from_slice(&flags.to_ne_bytes());
     }
 
+    /// The encoded messages.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Number of messages.
     #[must_use]
     pub const fn count(&self) -> usize {

@@ -69,6 +69,13 @@ impl Netlink {
         Batch::new(self.sequence)
     }
 
+    /// An empty batch for one message that another process sends on this socket. Its answers may arrive at any time,
+    /// so it gets a sequence number that no other request has.
+    pub const fn batch_for_other_process(&mut self) -> Batch {
+        self.sequence = self.sequence.wrapping_add(1);
+        Batch::new(self.sequence ^ (1 << 31))
+    }
+
     /// Sends a batch. The caller receives the answers with [`Netlink::receive`].
     pub fn send(&mut self, batch: &Batch) -> io::Result<()> {
         self.sequence = batch.next;

@@ -24,6 +24,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {
         let _ = writeln!(io::stderr(), "{}\n", plugin.help());
     }
+    system::grace_period::leave_to_others();
     print(&respond(plugin, &variable, &mut read_input))
 }
 

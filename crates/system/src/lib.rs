@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`process`] | starts a program and waits until it ends, with a timeout |
 //! | [`coprocess`] | a child that answers many requests |
+//! | [`grace_period`] | lets a process end before the kernel has freed what it has deleted |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
 //! | [`log`] | the log of a daemon |
@@ -18,6 +19,7 @@
 pub mod coprocess;
 pub mod daemon;
 pub mod file;
+pub mod grace_period;
 pub mod lock;
 pub mod log;
 pub mod process;

@@ -63,8 +63,9 @@ impl<H: Deref<Target = Host>> Machine<H> {
         let folder = tempfile::Builder::new().prefix("cnm-").tempdir().expect("a temporary folder");
         host.run("mount --make-shared /run");
         // `init` reaps orphaned processes. It ends when its input is closed, also if the test is killed, and the kernel
-        // then ends all processes in the PID namespace.
-        let script = "mount -t proc proc /proc && exec 3<&0 && { cat <&3 >/dev/null & } && wait";
+        // then ends all processes in the PID namespace. By its name, DEL knows that it may leave a child.
+        let script =
+            "mount -t proc proc /proc && printf tini >/proc/1/comm && exec 3<&0 && { cat <&3 >/dev/null & } && wait";
         let (input, alive) = pipe().expect("a pipe");
         let unshare = ["--pid", "--fork", "--kill-child", "--mount", "--propagation", "unchanged", "sh", "-c", script];
         let unshare = host.start_with_stdin(input, "unshare", &unshare);

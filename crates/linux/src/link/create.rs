@@ -7,6 +7,7 @@ use system::trace::Trace;
 
 use super::list::get;
 use super::message::{self, References};
+use super::offload;
 use super::tap::OpenTap;
 use crate::netns_id;
 use crate::sockets::{Sockets, refused};
@@ -54,6 +55,10 @@ impl Creation<'_> {
         let created = created.map_err(|error| self.explain_deleted_parent(sockets, attached_to, error))?;
         if spec.netns == Netns::Host {
             sockets.remember_link(&spec.name, created.index);
+        }
+        if spec.peer.as_ref().is_some_and(|peer| peer.netns == Netns::Sandbox) {
+            // Ignore errors: the link works with any sizes.
+            let _ = offload::follow_uplink(sockets, &created, attached_to);
         }
         Ok(created)
     }
@@ -168,7 +173,7 @@ impl Creation<'_> {
 
         let rename = |batch: &mut Batch| message::rename(batch, created.index, &self.spec.name);
         let Err(refusal) = sockets.send(Netns::Sandbox, &self.what, rename)? else { return Ok(created) };
-        let _ = sockets.send(Netns::Sandbox, &self.what, |batch| message::delete(batch, created.index))?;
+        let _ = sockets.send(Netns::Sandbox, &self.what, |batch| _ = message::delete(batch, created.index))?;
         Err(self.refused(refusal))
     }
 

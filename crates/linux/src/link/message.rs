@@ -17,7 +17,7 @@ use super::{kind, vxlan};
 use crate::rtnetlink::{AF_INET, AF_INET6};
 
 /// Length of `struct ifinfomsg`.
-const HEADER: usize = 16;
+pub(super) const HEADER: usize = 16;
 
 /// `IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`.
 const IFLA_BR_NF_CALL: [u16; 2] = [36, 37];
@@ -172,9 +172,9 @@ pub(super) fn request_all(batch: &mut Batch) {
     batch.u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
 }
 
-/// Deletes the link `index`.
-pub(crate) fn delete(batch: &mut Batch, index: u32) {
-    batch.message(RTM_DELLINK, flags::ACK, &header(0, index, 0, 0));
+/// Deletes the link `index`. Returns the sequence number of the message.
+pub(crate) fn delete(batch: &mut Batch, index: u32) -> u32 {
+    batch.message(RTM_DELLINK, flags::ACK, &header(0, index, 0, 0))
 }
 
 /// Deletes all links of a group.

@@ -6,10 +6,12 @@ mod alternative_name;
 pub(crate) mod bridge_port;
 pub(crate) mod cache;
 mod create;
+mod delete;
 mod kind;
 mod list;
 mod message;
 mod move_link;
+mod offload;
 mod other_netns;
 mod tap;
 mod vxlan;
@@ -17,6 +19,7 @@ mod wait_up;
 
 pub use alternative_name::add_alternative_name;
 pub(crate) use create::create;
+pub(crate) use delete::delete_link;
 pub(crate) use list::{exist_only_of_kind, get, group_exists, list};
 pub use message::set_tunnel_address;
 pub(crate) use message::{

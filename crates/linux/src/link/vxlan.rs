@@ -12,14 +12,22 @@ const IFLA_VXLAN_GROUP: u16 = 2;
 const IFLA_VXLAN_LINK: u16 = 3;
 const IFLA_VXLAN_LOCAL: u16 = 4;
 const IFLA_VXLAN_LEARNING: u16 = 7;
+const IFLA_VXLAN_PORT_RANGE: u16 = 10;
 const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_GROUP6: u16 = 16;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
+
+/// The first source port of VXLAN packets, and the one behind the last. A hash of the inner connection selects one.
+///
+/// Connection tracking has an entry for each port and host. With the kernel's 28,000 ports, each connection of a
+/// container would create two on each host. These are enough to spread the packets over receive queues and paths.
+const SOURCE_PORTS: [u16; 2] = [49152, 49152 + 128];
 
 /// Writes the settings of a new VXLAN device.
 pub(super) fn write(data: &mut Batch, vxlan: &Vxlan) {
     data.u32(IFLA_VXLAN_ID, vxlan.vni);
     data.attribute(IFLA_VXLAN_PORT, &vxlan.port.to_be_bytes());
+    data.attribute(IFLA_VXLAN_PORT_RANGE, SOURCE_PORTS.map(u16::to_be_bytes).as_flattened());
     data.u8(IFLA_VXLAN_LEARNING, vxlan.learning.into());
     write_local(data, vxlan.local);
     if let Some(group) = vxlan.group {

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
 
-use netlink::{self, Attributes, Batch, Message, Netlink, flags};
+use netlink::{self, Attributes, Batch, Message, flags};
 use system::trace::Trace;
 
 use crate::errors::refused;
+use crate::socket::NetfilterSocket;
 use crate::wire::be32;
 
 /// `NFNL_SUBSYS_CTNETLINK`.
@@ -64,12 +65,12 @@ const fn header(family: Family) -> [u8; HEADER] {
 /// A socket in the network namespace of the calling thread.
 #[derive(Debug)]
 pub(crate) struct Conntrack {
-    socket: Netlink,
+    socket: NetfilterSocket,
 }
 
 impl Conntrack {
     pub(crate) fn open() -> Result<Self, KernelError> {
-        let socket = Netlink::open(netlink::NETFILTER);
+        let socket = NetfilterSocket::open();
         Ok(Self { socket: socket.map_err(|error| KernelError::io("open connection tracking", &error))? })
     }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use model::KernelError;
 use model::errno::{EBUSY, EEXIST, EINVAL, ENOENT, ERANGE, ERESTART};
-use netlink::{self, Attributes, Batch, Message, Netlink, Refusal, flags};
+use netlink::{self, Attributes, Batch, Message, Refusal, flags};
 use system::trace::Trace;
 
 use crate::errors::refused;
+use crate::socket::NetfilterSocket;
 use crate::wire::attributes::*;
 use crate::wire::cache;
 use crate::wire::message::{HEADER, MessageType, SUBSYSTEM, header};
@@ -34,7 +35,7 @@ const RACES: usize = 3;
 /// A socket for nf_tables.
 #[derive(Debug)]
 pub(crate) struct Nft {
-    socket: Netlink,
+    socket: NetfilterSocket,
     /// Whether lists may come from the [`cache`].
     pub(crate) has_cache: bool,
 }
@@ -43,7 +44,7 @@ impl Nft {
     /// Opens a socket in the network namespace of the calling thread, and asks the first questions. Fails if the kernel
     /// has no nf_tables.
     pub(crate) fn open(questions: &[Question<'_>]) -> Result<(Self, View), KernelError> {
-        let socket = Netlink::open(netlink::NETFILTER).map_err(|error| KernelError::io("use nftables", &error))?;
+        let socket = NetfilterSocket::open().map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket, has_cache: false };
         match nft.ask(questions) {
             Err(error) if error.errno == EINVAL => {

@@ -16,6 +16,7 @@ mod nerdctl;
 mod overlay;
 mod podman;
 mod podman5;
+mod units;
 
 use std::net::IpAddr;
 

@@ -102,11 +102,11 @@ fn add_and_del_of_a_second_endpoint_change_no_rules() {
         let result = host.add(&network.bridge, &two).succeeds();
         let trace = |verb: &str| {
             let conf = network.firewall.clone().prev_result(&result);
-            let strace = "strace -f -qq -e trace=execve,sendto,sendmsg -o /run/.cnm-tests-log";
+            let strace = "strace -f -qq -e trace=execve,sendto -o /run/.cnm-tests-log";
             host.call(verb, &conf, &two).with_wrapper(strace).run().succeeds();
             let log = host.read_file("/run/.cnm-tests-log").expect("strace writes its log");
             let count = |name: &str| log.lines().filter(|line| line.contains(&format!(" {name}("))).count();
-            (count("execve"), count("sendto") + count("sendmsg"))
+            (count("execve"), count("sendto"))
         };
         for (verb, most) in [("ADD", 4), ("DEL", 4)] {
             let (programs, sends) = trace(verb);

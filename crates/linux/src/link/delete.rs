@@ -1,0 +1,53 @@
+//! Deletes a link without waiting until the kernel has freed it.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use netlink::{Netlink, Refusal, acknowledgement, flags};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use system::grace_period::send_in_child;
+
+use super::message;
+
+/// Deletes the link `index`, and returns the kernel's answer when the link is down and unlisted. Then its name and its
+/// addresses are free, also those of the other end of a veth pair.
+///
+/// A child process sends the message. The kernel echoes it at that moment (since Linux 6.2), and acknowledges it after
+/// the grace periods.
+pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
+    if let Some(answer) = delete_in_child(socket, index)? {
+        return Ok(answer);
+    }
+    let mut batch = socket.batch();
+    message::delete(&mut batch, index);
+    Ok(socket.exchange(&batch, |_| {})?.pop().unwrap_or(Ok(())))
+}
+
+/// `None` if no child has sent the message.
+fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result<(), Refusal>>> {
+    let mut batch = socket.batch_for_other_process();
+    let sequence = message::delete(&mut batch, index);
+    batch.add_flags(flags::ECHO);
+    let Some(child) = send_in_child(socket.socket().as_fd(), batch.as_bytes()) else { return Ok(None) };
+
+    loop {
+        let mut polled = [socket.socket().as_fd(), child.as_fd()].map(|file| PollFd::new(file, PollFlags::POLLIN));
+        match poll(&mut polled, PollTimeout::NONE) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        let has_ended = polled[1].any().unwrap_or(true);
+
+        let mut answer = None;
+        while answer.is_none()
+            && socket.receive_now(|message| {
+                answer = (message.sequence == sequence).then(|| acknowledgement(&message).unwrap_or(Ok(())));
+                answer.is_none()
+            })?
+        {}
+        if answer.is_some() || has_ended {
+            return Ok(answer);
+        }
+    }
+}
