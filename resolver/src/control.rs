@@ -59,6 +59,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 if is_downgrade {
                     // That resolver listens on port 53 of the gateways.
                     GatewayRedirection::delete().unwrap_or_else(log::warn);
+                    sandboxes.delete_stateless_rules().into_iter().for_each(log::warn);
                 }
                 return Err(binary.execute(if is_downgrade { &[] } else { &descriptors }));
             }

@@ -1,13 +1,14 @@
 //! The addresses at which the resolver answers in a sandbox, and the rules that redirect them to its sockets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
 
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, KernelError, LinkName, Netns, Route};
-use netfilter::DnsRedirection;
+use netfilter::{DnsMethod, DnsRedirection, DnsTargets};
 use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
 use crate::listener::{REDIRECTED_PORT, Sockets};
@@ -18,6 +19,8 @@ use crate::upstream::PORT;
 pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// Where containers ask if another resolver has [`RESOLVER`]: the value of `docker run --dns` on every host.
 const SECOND_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
+/// The ports of the sockets in a sandbox, the last one first. IANA has reserved them, so no program uses them.
+const PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 
@@ -30,62 +33,126 @@ pub(crate) struct Redirection {
     pub(crate) gateways: BTreeSet<IpAddr>,
 }
 
+/// The sockets of a sandbox that are open already, by their addresses.
+pub(crate) type OpenSockets = BTreeSet<SocketAddr>;
+
+/// What [`Redirection::install`] has done.
+pub(crate) struct Installed {
+    /// The addresses of all sockets that are needed. None if another program answers, and nothing can be redirected.
+    pub(crate) needed: BTreeSet<SocketAddr>,
+    /// Those that were not open before.
+    pub(crate) opened: BTreeMap<SocketAddr, Sockets>,
+    /// Whether the kernel redirects the queries. Otherwise the sockets have port 53.
+    pub(crate) is_redirected: bool,
+}
+
 impl Redirection {
-    fn addresses(&self) -> BTreeSet<IpAddr> {
-        let resolver = if self.is_beside_other_resolver { SECOND_RESOLVER } else { RESOLVER };
-        self.gateways.iter().copied().chain([resolver.into()]).collect()
+    fn resolver(&self) -> IpAddr {
+        if self.is_beside_other_resolver { SECOND_RESOLVER } else { RESOLVER }.into()
     }
 
-    /// Opens the sockets in the sandbox at `path`. Also returns whether the kernel redirects queries to them.
-    pub(crate) fn open_sockets(&self, path: &str, inherited: &mut Inherited) -> Result<(Vec<Sockets>, bool), String> {
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.gateways.iter().copied().chain([self.resolver()]).collect()
+    }
+
+    /// The socket for each address. `None` if the method needs more than there are ports.
+    fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
+        let mut ports = [PORTS.rev(), PORTS.rev()];
+        let gateways = self.gateways.iter().copied().filter(|gateway| *gateway != self.resolver());
+        let target = |address: IpAddr| {
+            let port = match method {
+                DnsMethod::Stateless => ports[usize::from(address.is_ipv6())].next()?,
+                DnsMethod::Nat => REDIRECTED_PORT,
+            };
+            let ip = if address.is_ipv6() { IpAddr::from(Ipv6Addr::LOCALHOST) } else { RESOLVER.into() };
+            Some((address, SocketAddr::new(ip, port)))
+        };
+        std::iter::once(self.resolver()).chain(gateways).map(target).collect()
+    }
+
+    /// Opens the sockets that the sandbox at `path` needs beside those that are `open`, and installs the rules and the
+    /// route instead of those of `previous`.
+    pub(crate) fn install(
+        &self,
+        path: &str,
+        previous: Option<(&Self, &OpenSockets)>,
+        inherited: &mut Inherited,
+    ) -> Result<Installed, String> {
         if self.is_beside_other_resolver {
             add_route(path)?;
         }
-        let mut opened = in_sandbox(path, || self.bind(inherited))?;
-        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+        let (sandbox, none) = (open(path)?, OpenSockets::new());
+        let (open, needs_nat) = (previous.map_or(&none, |(_, open)| open), sandbox.is_in_user_namespace());
+        let mut install =
+            || sandbox.run(|| self.install_here(open, needs_nat, inherited)).map_err(|error| error.to_string());
+
+        let mut installed = install()?;
+        if installed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
             // Container runtimes bring up `lo`, but `ip netns add` does not.
             apply(path, &[bring_up_loopback()])?.map_err(|error| error.to_string())?;
-            opened = in_sandbox(path, || self.bind(inherited))?;
+            installed = install()?;
         }
+        let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER} in {path}: {error}"))?;
 
-        let (sockets, is_redirected) =
-            opened.map_err(|error| format!("cannot listen on {RESOLVER} in {path}: {error}"))?;
-        if self.is_beside_other_resolver && !is_redirected {
+        let had_route =
+            self.is_beside_other_resolver || previous.is_some_and(|(previous, _)| previous.is_beside_other_resolver);
+        if had_route && !(self.is_beside_other_resolver && installed.is_redirected) {
             delete_route(path)?;
         }
-        Ok((sockets, is_redirected))
+        Ok(installed)
     }
 
-    /// Opens the sockets and installs the rules in the network namespace of this thread.
-    fn bind(&self, inherited: &mut Inherited) -> io::Result<(Vec<Sockets>, bool)> {
-        let mut sockets = vec![Sockets::bind((RESOLVER, REDIRECTED_PORT).into(), inherited)?];
-        // Without IPv6, no query arrives there.
-        sockets.extend(Sockets::bind((Ipv6Addr::LOCALHOST, REDIRECTED_PORT).into(), inherited));
-        if DnsRedirection::set(&self.addresses(), REDIRECTED_PORT).is_ok() {
-            return Ok((sockets, true));
-        }
+    /// Opens the sockets and installs the rules in the network namespace of this thread, by the first method that works.
+    fn install_here(&self, open: &OpenSockets, needs_nat: bool, inherited: &mut Inherited) -> io::Result<Installed> {
+        let mut opened = BTreeMap::new();
+        let mut bind = |address: SocketAddr| -> io::Result<()> {
+            if !open.contains(&address) && !opened.contains_key(&address) {
+                opened.insert(address, Sockets::bind(address, inherited)?);
+            }
+            Ok(())
+        };
+        let main = SocketAddr::from((RESOLVER, REDIRECTED_PORT));
+        bind(main)?;
 
-        // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all
-        // addresses.
-        if self.is_beside_other_resolver {
-            return Ok((Vec::new(), false));
-        }
-        Ok((vec![Sockets::bind((RESOLVER, PORT).into(), inherited)?], false))
-    }
+        let redirected = DnsRedirection::open().and_then(|mut rules| {
+            let previous = rules.method();
+            // NAT stays where it is, because the sandbox has tracked the queries.
+            let stateless =
+                self.targets(DnsMethod::Stateless).filter(|_| !needs_nat && previous != Some(DnsMethod::Nat));
+            let stateless = stateless.filter(|targets| {
+                targets.values().all(|socket| bind(*socket).is_ok()) && rules.set(DnsMethod::Stateless, targets).is_ok()
+            });
+            let targets = stateless.map_or_else(
+                || {
+                    let targets = self.targets(DnsMethod::Nat).unwrap_or_default();
+                    // Without IPv6, no query arrives there.
+                    targets.values().for_each(|socket| drop(bind(*socket)));
+                    rules.set(DnsMethod::Nat, &targets).map(|()| targets)
+                },
+                Ok,
+            );
+            if previous.is_some() {
+                close_in_background(rules);
+            }
+            targets
+        });
 
-    /// Installs the rules and the route instead of those of `previous`.
-    pub(crate) fn replace(&self, previous: &Self, path: &str) -> Result<(), String> {
-        redirect(path, &self.addresses())?;
-        match (self.is_beside_other_resolver, previous.is_beside_other_resolver) {
-            (true, _) => add_route(path),
-            (false, true) => delete_route(path),
-            (false, false) => Ok(()),
-        }
+        let needed = match &redirected {
+            Ok(targets) => targets.values().copied().collect(),
+            // It has worked in this sandbox, so the error may pass.
+            Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
+            Err(_) if self.is_beside_other_resolver => BTreeSet::new(),
+            // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all
+            // addresses.
+            Err(_) => bind((RESOLVER, PORT).into()).map(|()| BTreeSet::from([(RESOLVER, PORT).into()]))?,
+        };
+        opened.retain(|address, _| needed.contains(address));
+        Ok(Installed { needed, opened, is_redirected: redirected.is_ok() })
     }
 
     /// Deletes the rules and the route.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
-        redirect(path, &BTreeSet::new())?;
+        delete_rules(path, |_| true)?;
         if self.is_beside_other_resolver { delete_route(path) } else { Ok(()) }
     }
 
@@ -98,7 +165,7 @@ impl Redirection {
                 .is_ok()
         };
         let exists = in_sandbox(path, || {
-            let has_rules = DnsRedirection::exists(&self.addresses());
+            let has_rules = DnsRedirection::open()?.exists(&self.addresses());
             has_rules.map(|has_rules| has_rules && (!self.is_beside_other_resolver || has_route()))
         });
         exists?.map_err(|error| error.to_string())
@@ -114,14 +181,19 @@ fn open(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path, false).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
-/// Redirects the queries to exactly these addresses in a sandbox.
-fn redirect(path: &str, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
-    let changed = in_sandbox(path, || DnsRedirection::set(addresses, REDIRECTED_PORT))?;
-    let socket = changed.map_err(|error| error.to_string())?;
-    // After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for
-    // that.
-    std::thread::spawn(move || drop(socket));
+/// Deletes the rules in a sandbox if their method is selected.
+pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Result<(), String> {
+    let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
+    if rules.method().is_some_and(is_selected) {
+        rules.delete().map_err(|error| error.to_string())?;
+        close_in_background(rules);
+    }
     Ok(())
+}
+
+/// After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for that.
+fn close_in_background(rules: DnsRedirection) {
+    std::thread::spawn(move || drop(rules));
 }
 
 /// The route to [`SECOND_RESOLVER`]. The kernel needs one before it redirects a packet, and internal networks have no
@@ -156,15 +228,15 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 /// address and no peer. Where queries are redirected to this resolver, such a socket is that of a client.
 pub(crate) fn has_other_resolver(inherited: &Inherited) -> bool {
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
-    let own = format!("{address}{REDIRECTED_PORT:04X}");
+    let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);
-        columns.next().is_some_and(|local| local.starts_with(&address) && local != own)
+        columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_other)
             && columns.next() == Some("00000000:0000")
     });
 
     has_socket
         && !inherited.has_socket_at((RESOLVER, PORT).into())
-        && !DnsRedirection::exists(&BTreeSet::from([RESOLVER.into()])).unwrap_or_default()
+        && !DnsRedirection::open().and_then(|mut rules| rules.exists(&[RESOLVER.into()].into())).unwrap_or_default()
 }

@@ -1,19 +1,20 @@
 //! Opens and closes the sockets in the sandboxes, as the files of their attachments say.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
-use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::rc::Rc;
 
 use dns::{Directory, SandboxFile};
+use netfilter::DnsMethod;
 
 use crate::gateways::Gateways;
 use crate::handler::{Handler, Place};
-use crate::listener::{Listener, Sockets};
+use crate::listener::Listener;
 use crate::networks::Networks;
-use crate::redirection::{RESOLVER, Redirection, has_other_resolver, in_sandbox};
+use crate::redirection::{Installed, RESOLVER, Redirection, delete_rules, has_other_resolver, in_sandbox};
 use crate::upgrade::Inherited;
 use crate::upstream::Upstream;
 
@@ -45,7 +46,7 @@ struct OpenSandbox {
     /// Answers the queries of all its sockets.
     handler: Rc<Handler>,
     /// The sockets. None if another program answers there, and the kernel cannot redirect queries.
-    listeners: Vec<Listener>,
+    listeners: BTreeMap<SocketAddr, Listener>,
     /// Which queries it answers.
     redirection: Redirection,
     /// Whether the kernel redirects them. Otherwise the sockets have port 53.
@@ -62,7 +63,7 @@ impl Sandboxes {
 
     /// The sockets at which queries arrive.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let in_sandboxes = self.open.values().flat_map(|sandbox| &sandbox.listeners);
+        let in_sandboxes = self.open.values().flat_map(|sandbox| sandbox.listeners.values());
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
     }
 
@@ -73,15 +74,18 @@ impl Sandboxes {
             && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
-    /// Opens and closes sockets as the files say. Returns what failed.
+    /// Opens the sockets of new attachments, and closes those of removed ones. Returns what failed.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
         self.networks.expire();
         self.close_deleted();
-        let mut tags: BTreeSet<String> = self.attachments.keys().cloned().collect();
-        match self.directory.list_sandboxes() {
-            Ok(listed) => tags.extend(listed),
+        let listed: BTreeSet<String> = match self.directory.list_sandboxes() {
+            Ok(listed) => listed.into_iter().collect(),
             Err(error) => return vec![error.to_string()],
-        }
+        };
+        // GC sends this request for each network, so sandboxes that work are not entered.
+        let is_open = |tag: &String| self.attachments.get(tag).is_some_and(|file| self.open.contains_key(&file.inode));
+        let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
+        let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_open(tag))).cloned().collect();
         let failed = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
         self.inherited = Inherited::default();
@@ -149,7 +153,8 @@ impl Sandboxes {
             open.handler.set_networks(networks);
             // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
             if open.is_redirected {
-                redirection.replace(&open.redirection, &path)?;
+                let sockets = open.listeners.keys().copied().collect();
+                open.listen(redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?)?;
             }
             open.redirection = redirection;
             return Ok(());
@@ -197,6 +202,12 @@ impl Sandboxes {
         self.gateways.check()
     }
 
+    /// Deletes the rules that the resolver of 22bfaad cannot use. It installs its own.
+    pub(crate) fn delete_stateless_rules(&self) -> Vec<String> {
+        let paths = self.open.values().filter_map(|open| find(&open.file, None));
+        paths.filter_map(|path| delete_rules(&path, |method| method == DnsMethod::Stateless).err()).collect()
+    }
+
     /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as
     /// the resolver.
     pub(crate) fn close_deleted(&mut self) {
@@ -222,12 +233,23 @@ impl OpenSandbox {
         handler: Rc<Handler>,
         inherited: &mut Inherited,
     ) -> Result<Self, String> {
-        let (sockets, is_redirected) = redirection.open_sockets(path, inherited)?;
-        let listen = |sockets: Sockets| sockets.listen(Rc::clone(&handler));
-        let listeners = sockets.into_iter().map(listen).collect::<io::Result<_>>();
-        let listeners = listeners.map_err(|error| format!("cannot use the sockets in {}: {error}", file.path))?;
-        let (file, is_visible) = (file.clone(), file.is_at(&file.path));
-        Ok(Self { file, is_visible, abandoned: 0, handler, listeners, redirection, is_redirected })
+        let installed = redirection.install(path, None, inherited)?;
+        let (file, is_visible, listeners) = (file.clone(), file.is_at(&file.path), BTreeMap::new());
+        let mut open = Self { file, is_visible, abandoned: 0, handler, listeners, redirection, is_redirected: false };
+        open.listen(installed).map(|()| open)
+    }
+
+    /// Answers at the sockets that are needed, and closes the others.
+    fn listen(&mut self, Installed { needed, opened, is_redirected }: Installed) -> Result<(), String> {
+        self.is_redirected = is_redirected;
+        self.listeners.retain(|address, _| needed.contains(address));
+        for (address, sockets) in opened {
+            let listener = sockets.listen(Rc::clone(&self.handler));
+            let listener =
+                listener.map_err(|error| format!("cannot use the sockets in {}: {error}", self.file.path))?;
+            self.listeners.insert(address, listener);
+        }
+        Ok(())
     }
 }
 

@@ -5,12 +5,13 @@
 //! and connection tracking see only port 53, and a change applies at once to clients that keep their socket.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::net::IpAddr;
 
 use DataType::{Ipv4, Ipv6};
 use model::{Family, KernelError, Protocol};
 
-use crate::nftables::definition::{Chain, set};
+use crate::nftables::definition::{Chain, have_all_rules, set};
 use crate::wire::{
     DataType, Element, Expression, Hook, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Table, TableFamily,
     Verdict,
@@ -49,13 +50,15 @@ pub struct GatewayRedirection {
     port: u16,
     /// The elements in the kernel, so that a change need not list them. `None` if they are not known.
     installed: Option<GatewayClients>,
+    /// The generation of nf_tables in which all of them were last found.
+    checked: Option<u32>,
 }
 
 impl GatewayRedirection {
     /// A redirection to `port` of each gateway. Nothing is installed yet.
     #[must_use]
     pub const fn new(port: u16) -> Self {
-        Self { port, installed: None }
+        Self { port, installed: None, checked: None }
     }
 
     /// Redirects the queries to exactly these gateways. Without gateways, the table is deleted.
@@ -69,7 +72,7 @@ impl GatewayRedirection {
         }
 
         let chains = chains(self.port);
-        let (mut nft, has_rules) = open(&chains)?;
+        let (mut nft, _, has_rules) = open(&chains)?;
         let changes: Option<Vec<Step>> = self.installed.take().filter(|_| has_rules).map(|installed| {
             let deleted = elements_missing_in(&wanted, &installed).into_iter().map(Step::DeleteElement);
             deleted.chain(elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement)).collect()
@@ -97,13 +100,18 @@ impl GatewayRedirection {
             return Ok(true);
         }
 
-        let (mut nft, has_rules) = open(&chains(self.port))?;
+        let (mut nft, generation, has_rules) = open(&chains(self.port))?;
+        if has_rules && self.checked == Some(generation) {
+            return Ok(true);
+        }
+
         let listed = nft.elements(&GATEWAYS.iter().chain(&CONTAINERS).collect::<Vec<_>>())?;
         let keys: BTreeSet<&[u8]> = listed.iter().map(|element| element.key.as_slice()).collect();
         let required = elements_missing_in(&GatewayClients::new(), installed);
         if !has_rules || required.iter().any(|element| !keys.contains(element.key.as_slice())) {
             self.installed = None;
         }
+        self.checked = self.installed.is_some().then_some(generation);
         Ok(self.installed.is_some())
     }
 
@@ -127,18 +135,11 @@ fn close_in_background(nft: Nft) {
     std::thread::spawn(move || drop(nft));
 }
 
-/// Opens a socket, and returns whether all chains have their rules.
-fn open(chains: &[Chain]) -> Result<(Nft, bool), KernelError> {
+/// Opens a socket. Also returns the generation, and whether all chains have their rules.
+fn open(chains: &[Chain]) -> Result<(Nft, u32, bool), KernelError> {
     let questions: Vec<Question<'_>> = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name)).collect();
     let (nft, view) = Nft::open(&questions)?;
-
-    // The kernel counts the rules of a chain together with those that jump to it.
-    let uses = |chain: &Chain| {
-        let rules = chains.iter().flat_map(|other| &other.rules);
-        chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
-    };
-    let counted = view.answers.iter().map(|answer| answer.chain().map(|state| state.uses as usize));
-    Ok((nft, counted.eq(chains.iter().map(|chain| Some(uses(chain))))))
+    Ok((nft, view.generation, have_all_rules(chains, &view.answers)))
 }
 
 /// The steps that delete the table. They also succeed if it does not exist.
@@ -179,7 +180,9 @@ fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
 /// All chains, each after those to which it jumps. `port` is that of the resolver's sockets.
 fn chains(port: u16) -> Vec<Chain> {
     let to_resolver = PROTOCOLS.map(|protocol| {
-        set_port(Rule::default().l4proto(protocol.number()), protocol, DESTINATION, port)
+        Rule::default()
+            .l4proto(protocol.number())
+            .set_port(protocol, Selector::DPORT, port)
             .comment("port of cnm-resolver")
     });
     let queries = Family::BOTH.map(|family| {
@@ -187,14 +190,14 @@ fn chains(port: u16) -> Vec<Chain> {
     });
     // A TCP connection cannot be opened with a forged address.
     let forged = Family::BOTH.map(|family| {
-        let query = to_gateway(with_port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
+        let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
         query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
     });
     let responses = Family::BOTH.into_iter().flat_map(|family| {
         PROTOCOLS.map(|protocol| {
-            let response = with_port(protocol, Selector::SPORT, port).family(family);
+            let response = Rule::default().port(protocol, Selector::SPORT, port).family(family);
             let response = response.lookup(&[Selector::saddr(family)], of_family(&GATEWAYS, family));
-            set_port(response, protocol, SOURCE, DNS_PORT).comment("a response of cnm-resolver")
+            response.set_port(protocol, Selector::SPORT, DNS_PORT).comment("a response of cnm-resolver")
         })
     });
 
@@ -202,9 +205,21 @@ fn chains(port: u16) -> Vec<Chain> {
     vec![
         chain(TO_RESOLVER, None, to_resolver.into()),
         chain(SELECT_SERVER, None, select_server(port)),
-        chain("queries", Some(LATE_INPUT), queries.into()),
-        chain("forged-queries", Some(Hook::RAW), forged.into()),
-        chain("responses", Some(EARLY_OUTPUT), responses.collect()),
+        chain(
+            "queries",
+            Some(LATE_INPUT),
+            once(accept_others(Selector::DPORT, &[DNS_PORT, port])).chain(queries).collect(),
+        ),
+        chain(
+            "forged-queries",
+            Some(Hook::RAW),
+            once(accept_others(Selector::DPORT, &[DNS_PORT])).chain(forged).collect(),
+        ),
+        chain(
+            "responses",
+            Some(EARLY_OUTPUT),
+            once(accept_others(Selector::SPORT, &[port])).chain(responses).collect(),
+        ),
     ]
 }
 
@@ -212,7 +227,9 @@ fn chains(port: u16) -> Vec<Chain> {
 fn select_server(port: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
-        rules.push(with_port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"));
+        rules.push(
+            Rule::default().port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"),
+        );
     }
     let other_port = Rule::default().compare(Selector::DPORT, false, DNS_PORT.to_be_bytes().into());
     rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
@@ -231,22 +248,13 @@ fn select_server(port: u16) -> Vec<Rule> {
     rules
 }
 
-/// `udp dport <port>`, or the like.
-fn with_port(protocol: Protocol, selector: Selector, port: u16) -> Rule {
-    Rule::default().l4proto(protocol.number()).is(selector, port.to_be_bytes())
+/// The first rule of a base chain. It accepts the packets that have none of these ports, which are nearly all.
+fn accept_others(selector: Selector, ports: &[u16]) -> Rule {
+    let rule = ports.iter().fold(Rule::default(), |rule, port| rule.differs(selector, port.to_be_bytes()));
+    rule.verdict(Verdict::Accept).comment("no DNS")
 }
 
 /// Appends `ip daddr @gateways4`, or the same for IPv6.
 fn to_gateway(rule: Rule, family: Family) -> Rule {
     rule.family(family).lookup(&[Selector::daddr(family)], of_family(&GATEWAYS, family))
-}
-
-/// The offsets of the ports in the headers of UDP and TCP.
-const SOURCE: u32 = 0;
-const DESTINATION: u32 = 2;
-
-/// Appends `udp dport set <port>`, or the like.
-fn set_port(rule: Rule, protocol: Protocol, offset: u32, port: u16) -> Rule {
-    let checksum_offset = if protocol == Protocol::Udp { 6 } else { 16 };
-    rule.then([Expression::Immediate(port.to_be_bytes().into()), Expression::SetPort { offset, checksum_offset }])
 }

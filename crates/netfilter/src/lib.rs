@@ -14,12 +14,13 @@ mod monitor;
 mod nftables;
 mod notifications;
 mod redirection;
+mod socket;
 #[cfg(test)]
 mod testing;
 mod wire;
 
 pub use conntrack::IsOwnAddress;
-pub use dns_redirection::DnsRedirection;
+pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets};
 pub use firewall::HostFirewall;
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};

@@ -14,7 +14,9 @@
 use ipnet::IpNet;
 use model::{Family, Owner, OwnerTag};
 
-use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
+use crate::wire::{
+    Answer, DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict,
+};
 
 /// Our table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
@@ -22,15 +24,19 @@ pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 /// The version: the name of an empty chain in each table, because the kernel never changes the comment of a table.
 ///
-/// A change of a chain, a set or a rule needs a new number, also in [`model::FIREWALL_LAYOUT`]. Otherwise hosts with
-/// running containers keep the old rules.
-pub(crate) const VERSION: &str = "layout-2";
+/// A change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old rules.
+/// If it changes what `overlay-agent` writes, [`model::FIREWALL_LAYOUT`] needs it, too.
+pub(crate) const VERSION: &str = "layout-3";
+/// The oldest version whose programs can use these tables, which also have its chain. A program of that version that is
+/// still running would replace the tables otherwise.
+pub(super) const COMPATIBLE_VERSION: &str = "layout-2";
 /// The comment of both tables.
 pub(super) const COMMENT: &str = "container networks; made by cnm";
 
-/// The steps that create one of our tables and the chain with its version.
-pub(super) fn create_version(table: Table) -> [Step; 2] {
-    [Step::AddTable(table, COMMENT), Step::EnsureChain(table, VERSION.into())]
+/// The steps that create one of our tables and the chains with its versions.
+pub(super) fn create_version(table: Table) -> [Step; 3] {
+    let chain = |name: &str| Step::EnsureChain(table, name.into());
+    [Step::AddTable(table, COMMENT), chain(COMPATIBLE_VERSION), chain(VERSION)]
 }
 
 /// A set of table `inet cnm`.
@@ -79,6 +85,17 @@ impl Chain {
     pub(crate) fn add_rules(&self) -> impl Iterator<Item = Step> {
         self.rules.iter().map(|rule| Step::AddRule(self.table, self.name.clone(), rule.clone()))
     }
+}
+
+/// Whether the kernel has all rules of chains to which nothing else jumps. `answers` are those about the chains.
+pub(crate) fn have_all_rules(chains: &[Chain], answers: &[Answer]) -> bool {
+    // The kernel counts the rules of a chain together with those that jump to it.
+    let uses = |chain: &Chain| {
+        let rules = chains.iter().flat_map(|other| &other.rules);
+        chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
+    };
+    let counted = answers.iter().map(|answer| answer.chain().map(|state| state.uses as usize));
+    counted.eq(chains.iter().map(|chain| Some(uses(chain))))
 }
 
 /// The sets of a feature, and the chains that look packets up in them.

@@ -14,7 +14,7 @@ pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataTyp
 /// forgets them when it is reloaded, and then its table has another handle.
 pub(crate) static ZONED: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// Bridge with an ingress policy -> its chain, for packets from the bridge.
-static FROM: Set = map("ingress_from", &[DataType::Ifname]);
+pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
 /// The bridges with an ingress policy.
 static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
 
@@ -23,14 +23,22 @@ const ADMIN: &str = "admin";
 
 pub(super) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &OWNERS, &ZONED, &FROM, &TO],
+    sets: &[&USERS, &OWNERS, &ZONED],
     open_chains: &[ADMIN],
     chains: || {
-        let rules = vec![
-            Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy"),
-            Rule::default().verdict(Verdict::Jump(ADMIN.into())).comment("rules of the administrator"),
-        ];
-        vec![Chain::with_hook("firewall-forward", Hook::FORWARD, rules)]
+        let rule = Rule::default().verdict(Verdict::Jump(ADMIN.into())).comment("rules of the administrator");
+        vec![Chain::with_hook("firewall-forward", Hook::FORWARD, vec![rule])]
+    },
+};
+
+/// Not a part of [`BASE`], because most hosts have no policy, and each packet would pay for the look-up.
+pub(super) static POLICY_BASE: Base = Base {
+    table: INET,
+    sets: &[&USERS, &FROM, &TO],
+    open_chains: &[],
+    chains: || {
+        let rule = Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy");
+        vec![Chain::with_hook("ingress-policy-forward", Hook::FORWARD, vec![rule])]
     },
 };
 
@@ -49,7 +57,7 @@ pub(super) static ISOLATED: ChainKind = ISOLATED_KIND;
 const ISOLATED_KIND: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,
-    base: &BASE,
+    base: &POLICY_BASE,
     rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
     elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
     purpose: "apply the ingress policy",
@@ -66,6 +74,7 @@ fn drop_to_bridges(reason: &str) -> Rule {
 pub(super) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
+    base: &BASE,
     rules: |_| Vec::new(),
     elements: |_| Vec::new(),
     ..ISOLATED_KIND

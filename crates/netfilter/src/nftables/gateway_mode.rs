@@ -15,7 +15,8 @@ pub(super) static BASE: Base = Base {
     sets: &[&USERS, &TO4, &TO6],
     open_chains: &[],
     chains: || {
-        let rules = look_up_output(&TO4, &TO6, "to a network with a gateway mode");
+        let mut rules = vec![Rule::default().established().verdict(Verdict::Return).comment("every mode accepts them")];
+        rules.extend(look_up_output(&TO4, &TO6, "to a network with a gateway mode"));
         vec![Chain::with_hook("gateway-mode-forward", Hook::FORWARD, rules)]
     },
 };

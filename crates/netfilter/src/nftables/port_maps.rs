@@ -174,21 +174,23 @@ fn masquerade() -> Vec<Rule> {
             rules.push((loopback.lookup(&to, hairpins), "from a loopback address of the host"));
         }
     }
-    rules.into_iter().map(|(rule, reason)| rule.then([Expression::Masquerade]).comment(reason)).collect()
+
+    let others = Rule::default().not_redirected().verdict(Verdict::Return).comment("not to a published port");
+    let rules = rules.into_iter().map(|(rule, reason)| rule.then([Expression::Masquerade]).comment(reason));
+    std::iter::once(others).chain(rules).collect()
 }
 
 /// Drops packets with loopback addresses from other interfaces. The kernel checks them only after the destination was
 /// changed, and not at all with `route_localnet`.
 fn drop_loopback() -> Vec<Rule> {
-    let from_others = || {
-        let lo = crate::wire::Key::default().ifname("lo").done();
-        Rule::default().compare(Selector::IIFNAME, false, lo)
+    /// The index of `lo` in every network namespace.
+    const LO: u32 = 1;
+    // The address comes first, because the kernel compares it without a function call.
+    let drop = |rule: Rule| {
+        let rule = rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop);
+        rule.comment("loopback addresses do not come from other machines (RFC 1122)")
     };
-    [from_others().daddr(LOOPBACK), from_others().saddr(LOOPBACK)]
-        .map(|rule| {
-            rule.verdict(Verdict::Drop).comment("loopback addresses do not come from other machines (RFC 1122)")
-        })
-        .to_vec()
+    [Rule::default().daddr(LOOPBACK), Rule::default().saddr(LOOPBACK)].map(drop).to_vec()
 }
 
 /// Matches packets to published ports at the endpoints' own addresses.

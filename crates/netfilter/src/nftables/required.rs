@@ -13,11 +13,12 @@ use crate::nftables::{
 use crate::wire::{Element, Set};
 
 /// All bases.
-pub(super) static BASES: [&Base; 12] = [
+pub(super) static BASES: [&Base; 13] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
     &forwarding::BASE,
+    &forwarding::POLICY_BASE,
     &gateway_mode::BASE,
     &port_maps::BASE,
     &ingress::BASE,

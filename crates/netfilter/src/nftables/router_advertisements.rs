@@ -16,10 +16,10 @@ pub(super) static BASE: Base = Base {
         const GROUPS: u32 = 0x4000_0000;
         const MASK: u32 = 0xe000_0000;
         let rule = Rule::default()
-            .compare_masked(Selector::IIFGROUP, MASK.to_ne_bytes().into(), true, GROUPS.to_ne_bytes().into())
-            .is(Selector::ETHER_TYPE, IPV6)
+            .is(Selector::PROTOCOL, IPV6)
             .l4proto(ICMPV6)
             .is(Selector::ICMP_TYPE, [ROUTER_ADVERTISEMENT])
+            .compare_masked(Selector::IIFGROUP, MASK.to_ne_bytes().into(), true, GROUPS.to_ne_bytes().into())
             .verdict(Verdict::Drop)
             .comment("containers do not configure each other");
         vec![Chain { table: BRIDGE, ..Chain::with_hook("router-advertisements-prerouting", Hook::RAW, vec![rule]) }]

@@ -74,6 +74,7 @@ pub(crate) const NFTA_PAYLOAD_LEN: u16 = 4;
 pub(crate) const NFTA_PAYLOAD_SREG: u16 = 5;
 pub(crate) const NFTA_PAYLOAD_CSUM_TYPE: u16 = 6;
 pub(crate) const NFTA_PAYLOAD_CSUM_OFFSET: u16 = 7;
+pub(crate) const NFTA_PAYLOAD_CSUM_FLAGS: u16 = 8;
 pub(crate) const NFTA_BYTEORDER_SREG: u16 = 1;
 pub(crate) const NFTA_BYTEORDER_DREG: u16 = 2;
 pub(crate) const NFTA_BYTEORDER_OP: u16 = 3;

@@ -50,8 +50,8 @@ impl Selector {
     pub(crate) const CT_LABEL: Self = Self::Ct(13);
     /// `ct original proto-dst`: the destination port before NAT.
     pub(crate) const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);
+    pub(crate) const ETHER_DADDR: Self = Self::Payload { base: 0, offset: 0, length: 6 };
     pub(crate) const ETHER_SADDR: Self = Self::Payload { base: 0, offset: 6, length: 6 };
-    pub(crate) const ETHER_TYPE: Self = Self::Payload { base: 0, offset: 12, length: 2 };
     pub(crate) const ICMP_TYPE: Self = Self::Payload { base: 2, offset: 0, length: 1 };
     /// The source port of TCP, UDP and SCTP.
     pub(crate) const SPORT: Self = Self::Payload { base: 2, offset: 0, length: 2 };
@@ -120,13 +120,11 @@ pub(crate) enum Expression {
     Snat {
         family: Family,
     },
-    /// Changes the destination MAC address to that in the first register: `ether daddr set`.
-    SetEtherDaddr,
-    /// Changes a port to that in the first register, without connection tracking: `udp dport set`. Both offsets are
-    /// within the transport header.
-    SetPort {
-        offset: u32,
-        checksum_offset: u32,
+    /// Changes a field of a header to the first register, without connection tracking: `udp dport set`.
+    SetPayload {
+        field: Selector,
+        /// The offset of the checksum in the same header, if it has one.
+        checksum: Option<u32>,
     },
     /// Loads whether the socket that would get the packet is transparent. Ends the rule if there is no such socket.
     SocketTransparent,
@@ -153,7 +151,7 @@ impl Expression {
         match self {
             Self::Load(Selector::Meta(_), _) => "meta",
             Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
-            Self::Load(Selector::Payload { .. }, _) | Self::SetEtherDaddr | Self::SetPort { .. } => "payload",
+            Self::Load(Selector::Payload { .. }, _) | Self::SetPayload { .. } => "payload",
             Self::SocketTransparent => "socket",
             Self::Fib { .. } => "fib",
             Self::ToNetworkOrder => "byteorder",
@@ -213,26 +211,23 @@ impl Expression {
                     (NFTA_HASH_SEED, SEED),
                 ]);
             }
-            Self::SetEtherDaddr => {
-                const LINK_HEADER: u32 = 0;
-                numbers(&[
-                    (NFTA_PAYLOAD_SREG, FIRST),
-                    (NFTA_PAYLOAD_BASE, LINK_HEADER),
-                    (NFTA_PAYLOAD_OFFSET, 0),
-                    (NFTA_PAYLOAD_LEN, 6),
-                ]);
-            }
-            Self::SetPort { offset, checksum_offset } => {
-                const TRANSPORT_HEADER: u32 = 2;
+            Self::SetPayload { field, checksum } => {
                 const INET_CHECKSUM: u32 = 1;
+                const IN_PSEUDO_HEADER: u32 = 1;
+                let Selector::Payload { base, offset, length } = *field else { return };
                 numbers(&[
                     (NFTA_PAYLOAD_SREG, FIRST),
-                    (NFTA_PAYLOAD_BASE, TRANSPORT_HEADER),
-                    (NFTA_PAYLOAD_OFFSET, *offset),
-                    (NFTA_PAYLOAD_LEN, 2),
-                    (NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM),
-                    (NFTA_PAYLOAD_CSUM_OFFSET, *checksum_offset),
+                    (NFTA_PAYLOAD_BASE, base),
+                    (NFTA_PAYLOAD_OFFSET, offset),
+                    (NFTA_PAYLOAD_LEN, length),
                 ]);
+                if let Some(offset) = checksum {
+                    numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
+                }
+                // Of the network header, only addresses are changed. The checksums of TCP and UDP cover them.
+                if base == 1 {
+                    numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
+                }
             }
             Self::SocketTransparent => {
                 const TRANSPARENT: u32 = 0;

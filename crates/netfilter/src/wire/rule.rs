@@ -1,6 +1,8 @@
 //! Rules, built from left to right with the words of nft(8). The expressions are those that nft(8) writes for the same
 //! text, so it lists our rules as a person would write them.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use model::{Family, Protocol};
 use netlink::Batch;
@@ -65,6 +67,31 @@ impl Rule {
     /// `meta l4proto <number>`.
     pub(crate) fn l4proto(self, number: u8) -> Self {
         self.is(Selector::L4PROTO, [number])
+    }
+
+    /// `<selector> != <bytes>`.
+    pub(crate) fn differs(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
+        self.compare(selector, false, bytes.into())
+    }
+
+    /// `udp dport <port>`, or the like.
+    pub(crate) fn port(self, protocol: Protocol, selector: Selector, port: u16) -> Self {
+        self.l4proto(protocol.number()).is(selector, port.to_be_bytes())
+    }
+
+    /// Changes a field of a header. `checksum` is the offset of that header's checksum.
+    pub(crate) fn set(self, field: Selector, bytes: impl Into<Vec<u8>>, checksum: Option<u32>) -> Self {
+        self.then([Expression::Immediate(bytes.into()), Expression::SetPayload { field, checksum }])
+    }
+
+    /// `udp dport set <port>`, or the like.
+    pub(crate) fn set_port(self, protocol: Protocol, field: Selector, port: u16) -> Self {
+        self.set(field, port.to_be_bytes(), Some(if protocol == Protocol::Udp { 6 } else { 16 }))
+    }
+
+    /// `ip daddr set <address>`, or the like.
+    pub(crate) fn set_address(self, field: Selector, address: IpAddr) -> Self {
+        self.set(field, octets(address), address.is_ipv4().then_some(10))
     }
 
     /// `iifname "<device>"`.
@@ -135,8 +162,12 @@ impl Rule {
 
     /// `ct status dnat`: the connection was redirected.
     pub(crate) fn redirected(self) -> Self {
-        const IPS_DST_NAT: u32 = 1 << 5;
         self.has(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec())
+    }
+
+    /// `ct status ! dnat`.
+    pub(crate) fn not_redirected(self) -> Self {
+        self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), true, vec![0; 4])
     }
 
     /// `tcp flags & rst == rst ct direction reply ct status dying`: a server refuses a connection. The kernel deletes a
@@ -229,6 +260,9 @@ impl Rule {
         }
     }
 }
+
+/// The status of a connection whose destination was changed.
+const IPS_DST_NAT: u32 = 1 << 5;
 
 /// `NFTA_FIB_F_SADDR` and `NFTA_FIB_F_DADDR`.
 const SADDR: u32 = 1;

@@ -94,7 +94,7 @@ fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
     in_namespace(|| {
         connect_all(&mut HostFirewall::new(linux::is_own_address));
         let listed = our_tables();
-        let version = listed.split_once("chain layout-").unwrap().1.split(' ').next().unwrap();
+        let version = listed.rsplit_once("chain layout-").unwrap().1.split(' ').next().unwrap();
         let golden = file(&format!("layout-{version}.nft"));
         if std::env::var_os("UPDATE_GOLDEN").is_some() && !golden.exists() {
             std::fs::write(&golden, &listed).unwrap();
@@ -144,10 +144,29 @@ fn add_upgrades_an_older_layout_for_all_networks() {
                 "nft delete rule inet cnm admin handle $(nft -a list chain inet cnm admin | sed -n 's/.*mine # handle //p')",
             );
             run("nft delete chain inet cnm mine");
-            let golden = std::fs::read_to_string(file("layout-2.nft")).unwrap();
+            let golden = std::fs::read_to_string(file("layout-3.nft")).unwrap();
             assert!(our_tables() == golden, "{}", our_tables());
         });
     }
+}
+
+/// Loads what 22bfaad creates for [`connect_all`].
+fn load_second_layout() {
+    run(&format!("nft -f '{}'", file("layout-2.nft").display()));
+}
+
+#[test]
+fn add_upgrades_the_rules_of_layout_2_and_keeps_all_elements() {
+    in_namespace(|| {
+        load_second_layout();
+        assert_check_accepts_all();
+
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        firewall.install(&Owner::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
+        firewall.remove_shared("new").unwrap();
+        let golden = std::fs::read_to_string(file("layout-3.nft")).unwrap();
+        assert!(our_tables() == golden, "{}", our_tables());
+    });
 }
 
 #[test]
@@ -230,7 +249,7 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
         assert!(run("nft list set inet cnm vxlan_4789_45_hosts4").contains("{ 192.0.2.5 }"));
         connect_all(&mut agent);
         agent.remove_shared("agents").unwrap();
-        let golden = std::fs::read_to_string(file("layout-2.nft")).unwrap();
+        let golden = std::fs::read_to_string(file("layout-3.nft")).unwrap();
         assert!(our_tables() == golden, "{}", our_tables());
     });
     in_namespace(move || {

@@ -8,6 +8,7 @@ mod forwarding;
 mod gateway;
 mod isolation;
 mod names;
+mod redirection;
 mod scale;
 mod server;
 mod upgrade;

@@ -40,7 +40,7 @@ fn rule(family: Family) -> Rule {
             Expression::ToNetworkOrder,
             Expression::Load(Selector::saddr(family), address),
             Expression::Lookup(hosts),
-            Expression::SetEtherDaddr,
+            Expression::SetPayload { field: Selector::ETHER_DADDR, checksum: None },
         ])
         .comment("answers go to the host that has redirected the connection")
 }

@@ -13,7 +13,7 @@ pub(crate) mod targets;
 
 use model::{Family, ingress_addresses};
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, look_up_output, map, set};
+use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, set};
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Value, Verdict};
 
@@ -26,7 +26,11 @@ pub(super) static BASE: Base = Base {
     sets: &[&USERS, &TO4, &TO6],
     open_chains: &[],
     chains: || {
-        let rules = look_up_output(&TO4, &TO6, "to an overlay with ingress");
+        let rule = |(family, map)| {
+            let rule = Rule::default().daddr(ingress_addresses(family)).lookup(&[Selector::OIFNAME], map);
+            rule.comment("to an overlay with ingress")
+        };
+        let rules = [(Family::V4, &TO4), (Family::V6, &TO6)].map(rule).into();
         vec![Chain::with_hook("ingress-addresses-forward", Hook::FORWARD, rules)]
     },
 };

@@ -1,9 +1,10 @@
-//! Upgrades the tables of an outdated layout: layout 1, which the releases 6580995 and 1d1cf5d create. Layout 2 is that
-//! of 22bfaad and later.
+//! Upgrades the tables of an outdated layout: layout 1, which the releases 6580995 and 1d1cf5d create, or layout 2 of
+//! 22bfaad.
 //!
-//! Objects in the kernel stay when the binary is replaced, and connections depend on them. So one transaction replaces
-//! all chains and sets. Only the sets of published ports stay as they are.
+//! Objects in the kernel stay when the binary is replaced, and connections depend on them. So an upgrade is one
+//! transaction. From layout 1, it replaces all chains and sets, except the sets of published ports.
 
+mod layout_2;
 pub(crate) mod overlays;
 
 use std::collections::{HashMap, HashSet};
@@ -13,7 +14,7 @@ use model::{Family, KernelError, OwnerTag};
 
 use crate::firewalld::Member;
 use crate::nftables::definition::{
-    BRIDGE, Base, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
+    BRIDGE, Base, COMPATIBLE_VERSION, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
 };
 use crate::nftables::required::{BASES, KINDS, Required};
 use crate::nftables::vxlan::Overlay;
@@ -121,9 +122,10 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
         upgrade.replace_chains(nft, table)?;
-        if upgrade.has_version && !upgrade.has_layout_1_names {
-            // Another process has upgraded the table meanwhile.
-            return Ok((None, Vec::new()));
+        if upgrade.has_layout_2 && !upgrade.has_layout_1_names {
+            // Another process may have upgraded the table meanwhile.
+            let steps = if upgrade.has_version { Vec::new() } else { layout_2::plan(nft, table)? };
+            return Ok((Some(generation), steps));
         }
 
         upgrade.replace_sets(nft, table)?;
@@ -145,6 +147,7 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 #[derive(Default)]
 struct Upgrade {
     has_version: bool,
+    has_layout_2: bool,
     has_layout_1_names: bool,
     /// Names of chains.
     old_chains: Vec<String>,
@@ -162,8 +165,9 @@ impl Upgrade {
         let current: HashMap<String, &'static Base> =
             bases.flat_map(|base| (base.chains)().into_iter().map(|chain| (chain.name, *base))).collect();
         for ListedChain { name, .. } in nft.chains(Some(table))?.iter().cloned() {
-            if name == VERSION {
-                self.has_version = true;
+            if name == VERSION || name == COMPATIBLE_VERSION {
+                self.has_version |= name == VERSION;
+                self.has_layout_2 |= name == COMPATIBLE_VERSION;
                 continue;
             }
             if let Some(overlay) = Overlay::parse(&name) {
