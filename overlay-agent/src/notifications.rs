@@ -9,7 +9,7 @@ use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::libc::ENOBUFS;
 
 /// How long to collect notifications after the first one, because an ADD causes several.
-const COLLECT_TIME: Duration = Duration::from_millis(5);
+const COLLECT_TIME: Duration = Duration::from_millis(1);
 
 /// The kernel's notifications about some of its objects.
 pub struct Notifications {
@@ -47,7 +47,7 @@ impl Notifications {
         Ok(Self { socket, is_relevant, received: Received::default() })
     }
 
-    /// Waits until something relevant has changed, and a few milliseconds for further changes. Can be cancelled.
+    /// Waits until something relevant has changed, and a moment for further changes. Can be cancelled.
     ///
     /// # Errors
     /// If the socket cannot be read.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::{LocalSource, Request};
+use agent_protocol::{Check, LocalSource, Request};
 use anyhow::Context;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -72,6 +72,9 @@ pub(super) struct Agent<'a> {
     encryption: Encryption,
     liveness: Liveness,
     paths: Paths,
+    /// The last accepted request, if it was no ADD and lets this agent choose the host subnets. Commands that create a
+    /// network call STATUS first, and then send its definition, which lacks what a claim needs.
+    last_status: Option<Check>,
     /// The problems that are in the log.
     logged: BTreeSet<Problem>,
 }
@@ -96,6 +99,7 @@ impl<'a> Agent<'a> {
             encryption,
             liveness: Liveness::default(),
             paths: Paths::default(),
+            last_status: None,
             logged: BTreeSet::new(),
         })
     }

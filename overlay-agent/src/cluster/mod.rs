@@ -219,10 +219,12 @@ impl Cluster {
     /// # Errors
     /// When the UDP port is closed.
     pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
-        if self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys()) {
+        let has_same_networks = self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys());
+        if self.subscriptions.publish(networks, &mut self.members).await? {
+            self.schedule.hurry();
+        } else if has_same_networks {
             self.schedule.wait_for_chained_plugins();
         }
-        self.subscriptions.publish(networks, &mut self.members).await?;
         self.schedule.request_write();
         Ok(())
     }
@@ -273,6 +275,15 @@ impl Cluster {
     pub fn define_network(&mut self, network: SharedNetwork) {
         self.claims.define(network, unix_time());
         self.schedule.request_write();
+    }
+
+    /// Begins to claim the host subnets of a network, so that its first container need not wait for them.
+    pub fn claim_in_advance(&mut self, check: &Check) {
+        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
+        // If none is free, the first container gets the error.
+        if self.claims.claim(check, &usage, &self.members.competition()) == Ok(true) {
+            self.schedule.request_write();
+        }
     }
 
     /// Releases what this host has claimed in a network, because it was removed.

@@ -14,7 +14,9 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two messages with changes of this host.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the message about a container waits for the plugins that add its names and ports, so that it is one change.
+/// The same if a container has a new address. Its first packets get no answer until the other hosts know it.
+const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
+/// How long other changes of a container wait for the next plugins, so that names and ports are one change.
 pub(super) const CHAIN_TIME: Duration = Duration::from_millis(20);
 
 /// What is due, and when.
@@ -32,6 +34,9 @@ pub(super) struct Schedule {
     pub(super) needs_write: bool,
     /// The earliest time of the next write.
     next_write: Instant,
+    last_write: Instant,
+    /// Whether the next write has a new address.
+    is_urgent: bool,
 }
 
 impl Schedule {
@@ -45,6 +50,8 @@ impl Schedule {
             contacted: Instant::now(),
             needs_write: true,
             next_write,
+            last_write: Instant::now(),
+            is_urgent: false,
         }
     }
 
@@ -71,11 +78,43 @@ impl Schedule {
         }
     }
 
+    /// Lets the next write wait for no plugin, because a container has a new address.
+    pub(super) fn hurry(&mut self) {
+        self.is_urgent = true;
+        self.next_write = self.next_write.min(self.last_write + ADDRESS_INTERVAL);
+    }
+
     pub(super) fn is_write_due(&self) -> bool {
         self.needs_write && self.next_write <= Instant::now()
     }
 
     pub(super) fn begin_write_interval(&mut self) {
-        self.next_write = Instant::now() + WRITE_INTERVAL;
+        // The names and ports of a new container follow its address.
+        let interval = if std::mem::take(&mut self.is_urgent) { CHAIN_TIME } else { WRITE_INTERVAL };
+        self.last_write = Instant::now();
+        self.next_write = self.last_write + interval;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_address_waits_for_no_plugin_and_its_names_follow() {
+        let mut schedule = Schedule::new();
+        schedule.begin_write_interval();
+        schedule.needs_write = false;
+        schedule.wait_for_chained_plugins();
+        schedule.request_write();
+        tokio::time::advance(ADDRESS_INTERVAL).await;
+        assert!(!schedule.is_write_due());
+
+        schedule.hurry();
+        assert!(schedule.is_write_due());
+        schedule.begin_write_interval();
+        assert!(!schedule.is_write_due());
+        tokio::time::advance(CHAIN_TIME).await;
+        assert!(schedule.is_write_due());
     }
 }

@@ -97,10 +97,11 @@ impl Subscriptions {
         });
     }
 
-    /// Replaces the networks and endpoints of this host.
-    pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<()> {
+    /// Replaces the networks and endpoints of this host. Returns whether a container has got its addresses.
+    pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
+        let mut has_new_addresses = false;
         for (&vni, local) in networks {
             if !self.networks.contains_key(&vni) {
                 self.visit(vni, local.clone(), members).await?;
@@ -111,13 +112,14 @@ impl Subscriptions {
                 let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
                 !(had_addresses || endpoint.addresses.is_empty() || endpoint.is_gateway())
             });
-            let connected = connected.count().min(network.admitted.len());
-            network.admitted.drain(..connected);
+            let connected = connected.count();
+            has_new_addresses |= connected > 0;
+            network.admitted.drain(..connected.min(network.admitted.len()));
             network.local.clone_from(local);
             network.is_visitor = false;
         }
         self.is_published = true;
-        Ok(())
+        Ok(has_new_addresses)
     }
 
     /// Notes that a container is about to get a free address.

@@ -45,6 +45,12 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
+                if let Some(check) = self.last_status.take_if(|check| check.vni == network.vni) {
+                    self.cluster.claim_in_advance(&check);
+                    // `cnm network rm` ends the claim by deleting its file.
+                    self.state.save_claims(&self.cluster);
+                    self.state.save_admission(&check, self.cluster.host_subnets(check.vni).as_ref());
+                }
                 Response::Network { network: Some(network.clone()) }
             }
             Request::Remove { host } => match self.cluster.remove_host(host) {
@@ -108,6 +114,8 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
+            self.last_status = (!check.claim && check.fixed_subnets().is_empty()).then(|| check.clone());
+
             // The next ADD may come when the agent does not run.
             self.state.save_claims(&self.cluster);
             self.state.save_admission(check, host_subnets.as_ref());

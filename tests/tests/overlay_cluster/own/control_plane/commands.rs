@@ -51,6 +51,21 @@ fn two_commands_make_a_cluster_and_its_overlay_is_created_once() {
 }
 
 #[test]
+fn create_claims_the_host_subnet_and_rm_releases_it() {
+    let (first, second, _lan) = two_members();
+    let wait_for_subnet = |is_claimed: bool| {
+        eventually("the other host knows the claim", || match second.cnm_json("cluster ls").to_string() {
+            hosts if hosts.contains("10.94.10.0/24") == is_claimed => Ok(()),
+            hosts => Err(hosts),
+        });
+    };
+    first.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");
+    wait_for_subnet(true);
+    first.cnm("network rm shop");
+    wait_for_subnet(false);
+}
+
+#[test]
 fn join_reports_a_closed_port_and_refuses_another_cluster() {
     let (first, second, lan) = two_members();
     let token = first.cnm("cluster token");
