@@ -1,10 +1,11 @@
 //! `cnm graph`: draws networks with their containers, published ports and problems.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cni::Error;
-use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::cache::{Attachment, NetnsState};
 use libcni::container;
+use libcni::parallel;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
 use linux::Linux;
@@ -49,12 +50,18 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let needs_agent = is_root() && (arguments.svg || configurations.iter().any(has_ingress));
     let status = needs_agent.then(|| agent::status(arguments.svg).ok()).flatten().unwrap_or_default().0;
     let ports = ports_of_hosts(&status);
+    let shown: Vec<&Attachment> = attachments.iter().filter(|attachment| names.contains(&attachment.network)).collect();
+    let described = parallel::visit(runtime, &shown, |runtime, attachment| describe_container(runtime, attachment));
+    let mut containers: BTreeMap<&str, Vec<(&Attachment, Container)>> = BTreeMap::new();
+    for (attachment, container) in shown.into_iter().zip(described) {
+        containers.entry(&attachment.network).or_default().push((attachment, container));
+    }
+
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
         let mut network = Network::default();
         let mut has_differences = false;
-        for attachment in progress::count("container", attached_to(&attachments, &name).collect::<Vec<_>>()) {
-            let container = describe_container(runtime, attachment);
+        for (attachment, container) in containers.remove(name.as_str()).unwrap_or_default() {
             has_differences |= !container.problems.is_empty() && attachment.netns_state() != NetnsState::Deleted;
             network.containers.push(container);
         }

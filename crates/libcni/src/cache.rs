@@ -209,7 +209,7 @@ impl Cache {
     /// # Errors
     /// Code 5 if a directory cannot be read.
     pub fn read(&self) -> Result<CacheContent, Error> {
-        self.read_files("")
+        self.read_files(|_| true)
     }
 
     /// Reads the attachments to one network.
@@ -217,19 +217,40 @@ impl Cache {
     /// # Errors
     /// Code 5 if a directory cannot be read.
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
-        let mut content = self.read_files(&format!("{network}-"))?;
+        let prefix = format!("{network}-");
+        let mut content = self.read_files(|name| name.starts_with(&prefix))?;
         content.attachments.retain(|attachment| attachment.network == network);
         Ok(content)
     }
 
-    /// Reads the files whose names begin with `prefix`.
-    fn read_files(&self, prefix: &str) -> Result<CacheContent, Error> {
+    /// Reads the attachments of one container.
+    ///
+    /// # Errors
+    /// Code 5 if a directory cannot be read.
+    pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
+        let mut content = self.read_files(|name| name.contains(id))?;
+        content.attachments.retain(|attachment| attachment.container_id == id);
+        Ok(content)
+    }
+
+    /// Whether a network has an attachment. Reads only as many files as it must.
+    #[must_use]
+    pub fn has_attachment_to(&self, network: &str) -> bool {
+        let prefix = format!("{network}-");
+        let entries = self.all_results().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
+        let files = entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+        let mut attachments = files.filter_map(|entry| Attachment::from_bytes(&fs::read(entry.path()).ok()?).ok());
+        attachments.any(|attachment| attachment.network == network)
+    }
+
+    /// Reads the files whose names are selected.
+    fn read_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
         for directory in self.all_results() {
             let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
             match list() {
                 Ok(mut names) => {
-                    names.retain(|name| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+                    names.retain(|name| is_selected(&name.to_string_lossy()));
                     files.extend(names.iter().map(|name| directory.join(name)));
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -275,7 +296,8 @@ impl Cache {
             attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
         // libcni reads every file in `results`, so the temporary file must be outside.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
-        file::replace(path, &temporary, &bytes, Access::Private, Durability::Synced)
+        // Like libcni, it does not wait for the disk: no container survives a power failure.
+        file::replace(path, &temporary, &bytes, Access::Private, Durability::Volatile)
             .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
     }
 

@@ -9,6 +9,7 @@ pub mod configuration;
 pub mod container;
 pub mod id;
 pub mod metadata;
+pub mod parallel;
 pub mod plugin_chain;
 pub mod repair;
 pub mod runtime;

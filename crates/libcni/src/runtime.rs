@@ -71,6 +71,11 @@ impl Runtime {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
     }
 
+    /// Like [`Runtime::batched`], but the copy shares no process with this runtime.
+    pub(crate) fn with_own_batch(&self) -> Self {
+        Self { batch: Some(Arc::default()), ..self.clone() }
+    }
+
     fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
         Some(self.batch.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }

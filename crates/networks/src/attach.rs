@@ -8,7 +8,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::plugin_chain::{attach, detach};
 use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{self, Sandbox};
-use model::LockMode;
+use model::{Kernel, Link, LockMode, Netns};
 
 use crate::gateway_order::GatewayOrder;
 
@@ -16,7 +16,7 @@ use crate::gateway_order::GatewayOrder;
 /// disconnects the sandbox.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// The saved attachments of the host.
+    /// The saved attachments: all of the host, or at least those of the sandbox.
     pub attachments: Vec<Attachment>,
     _locks: (File, Option<File>),
 }
@@ -29,6 +29,28 @@ impl<'a> Connector<'a> {
     pub fn lock(runtime: &'a Runtime, network: &str, mode: LockMode, netns: &str) -> Result<Self, Error> {
         let locks = (lock_network(network, mode)?, sandbox::lock(netns)?);
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
+    }
+
+    /// Like [`Connector::lock`] with a shared lock, for an engine that has chosen the interface and the addresses. Its
+    /// time does not grow with the number of containers.
+    ///
+    /// # Errors
+    /// Those of [`Connector::lock`].
+    pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
+        let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
+        let sandbox = Sandbox::from_argument(&attachment.netns)?;
+        let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
+        let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
+
+        // Nearly all attachments of a sandbox have the container's id. `cnm connect` can choose another one.
+        let mut attachments = Vec::new();
+        if !interfaces.is_empty() {
+            attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;
+        }
+        if interfaces.iter().any(|link| attachments.iter().all(|saved| saved.ifname != link.name)) {
+            attachments = runtime.attachments()?;
+        }
+        Ok(Self { runtime, attachments, _locks: locks })
     }
 
     /// Disconnects a stale attachment, whose interface is gone. The host may have crashed.

@@ -5,13 +5,13 @@ use std::collections::HashSet;
 use cni::{Code, Error};
 use libcni::cache::{Attachment, NetnsState};
 use libcni::configuration::NetworkConfig;
+use libcni::parallel;
 use libcni::repair::{RepairMode, RepairReport};
 use libcni::runtime::Runtime;
 use libcni::sandbox::{lock, short_name};
 use linux::Linux;
 use model::Kernel;
 use serde_json::json;
-use system::progress;
 
 use crate::concurrent_del::undo_for_disconnected;
 use crate::endpoint_options::saved_options;
@@ -66,12 +66,16 @@ pub(crate) fn repair_attachments(
     let mut order: Vec<usize> = (0..attachments.len()).collect();
     order.sort_by_cached_key(|&index| !networks.insert(&attachments[index].network));
 
-    let mut outcomes: Vec<Outcome> = attachments.iter().map(|_| Outcome::Disconnected).collect();
-    let mut changed = Vec::new();
-    for index in progress::count("container", order) {
+    let repaired = parallel::visit(runtime, &order, |runtime, &index| {
         let attachment = &attachments[index];
         let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
-        outcomes[index] = match repair_attachment(runtime, attachment, all, mode) {
+        repair_attachment(runtime, attachment, all, mode)
+    });
+
+    let mut outcomes: Vec<Outcome> = attachments.iter().map(|_| Outcome::Disconnected).collect();
+    let mut changed = Vec::new();
+    for (index, repaired) in order.into_iter().zip(repaired) {
+        outcomes[index] = match repaired {
             Ok(Some((current, report))) => {
                 changed.extend(report.has_called_repair.then_some((index, current)));
                 report.into()

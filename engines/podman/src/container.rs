@@ -1,7 +1,7 @@
 //! `setup` and `teardown`: connects a container to a network, and disconnects it.
 
 use cni::{AddResult, Code, Error};
-use libcni::cache::{Attachment, Object, attached_to};
+use libcni::cache::{Attachment, Object};
 use libcni::configuration::NetworkConfig;
 use libcni::container::POD_NAME;
 use libcni::plugin_chain::{detach, parse_result};
@@ -33,7 +33,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let Attachment { network: name, ifname, .. } = &attachment;
     let network = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir)?;
 
-    let mut connector = Connector::lock(runtime, name, LockMode::Shared, netns)?;
+    let mut connector = Connector::lock_for(runtime, &attachment)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
         let holder = connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
@@ -135,7 +135,7 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 /// hosts.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let stays = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
-    if stays || attached_to(&runtime.attachments()?, network).next().is_some() {
+    if stays || runtime.cache.has_attachment_to(network) {
         return Ok(());
     }
     // No container must be connected to the bridge between the search for its ports and its deletion.

@@ -54,6 +54,7 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
             second_process::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }
         ["teardown", netns] => {
+            system::grace_period::leave_to_others();
             block_signals()?;
             container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }

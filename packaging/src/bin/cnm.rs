@@ -3,6 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+/// The allocator of musl would map and unmap memory hundreds of times in one call of podman.
+#[cfg(feature = "agent")]
+#[global_allocator]
+static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 /// The systemd units that `cnm install` writes, with their content.
 const UNITS: &[(&str, &str)] = &[
     ("overlay-agent.service", include_str!("../../systemd/overlay-agent.service")),

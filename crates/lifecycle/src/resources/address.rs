@@ -114,7 +114,14 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address
 fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: IpNet) -> Result<(), Error> {
     let is_wanted = |route: &Route| route.dst.trunc() == net.trunc() && route.gateway.is_none();
     let is_single = net.prefix_len() == net.max_prefix_len();
-    if is_single || session.kernel.routes(Netns::Host, index)?.iter().any(is_wanted) {
+    if is_single {
+        return Ok(());
+    }
+    // A look-up is enough in most cases. To list the routes, the kernel visits those of every container's link.
+    let member = net.hosts().next_back().unwrap_or(net.addr());
+    let route = session.kernel.route_to(Netns::Host, member).ok().flatten();
+    let is_direct = route.is_some_and(|route| route.link == index && route.gateway.is_none() && !route.local);
+    if is_direct || session.kernel.routes(Netns::Host, index)?.iter().any(is_wanted) {
         return Ok(());
     }
     Err(missing(format!("route {} on {name} on the host", net.trunc())))

@@ -61,6 +61,23 @@ fn teardown_succeeds_without_setup_and_twice() {
 }
 
 #[test]
+fn a_call_does_not_read_the_results_of_other_networks_and_containers() {
+    let (host, sandbox) = prepare();
+    host.write_file("/var/lib/cni/results/other-c0ffee-eth0", "{}");
+    host.write_file("/run/input", request());
+    for command in ["setup", "teardown"] {
+        let driver = format!("/run/drivers/cnm-bridge {command} {}", sandbox.path());
+        let files = "--trace-path=/var/lib/cni/results/other-c0ffee-eth0";
+        host.write_file(
+            "/run/command",
+            format!("strace -f -qq --signal=none {files} -o /run/trace {driver} </run/input"),
+        );
+        host.run("sh /run/command");
+        assert_eq!(host.read_file("/run/trace").as_deref(), Some(""), "{command}");
+    }
+}
+
+#[test]
 fn a_second_setup_fails_and_changes_nothing() {
     let (host, sandbox) = prepare();
     let setup = format!("setup {}", sandbox.path());

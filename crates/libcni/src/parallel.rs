@@ -1,0 +1,57 @@
+//! Visits many containers on several processors.
+
+use std::num::NonZero;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+use system::progress;
+
+use crate::runtime::Runtime;
+
+/// Each thread starts its own processes of the plugins, which pays only with this number of containers.
+const CONTAINERS_PER_THREAD: usize = 50;
+/// More threads would mostly wait for the kernel's locks, and for the resolver.
+const MAX_THREADS: usize = 4;
+
+/// Calls `work` for each container with a [batched](Runtime::batched) runtime, and shows the progress. The calls begin
+/// in the order of `containers`, which is also that of the results.
+pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl Fn(&Runtime, &T) -> R + Sync) -> Vec<R> {
+    let processors = thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = (containers.len() / CONTAINERS_PER_THREAD).min(processors).min(MAX_THREADS);
+
+    let queue = Mutex::new(progress::count("container", containers.iter().enumerate()));
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work_off = |runtime: Runtime| -> Vec<(usize, R)> {
+        std::iter::from_fn(next).map(|(index, container)| (index, work(&runtime, container))).collect()
+    };
+
+    let mut results = thread::scope(|scope| {
+        // If a thread cannot be started, the others do its work.
+        let start = |_| thread::Builder::new().spawn_scoped(scope, || work_off(runtime.with_own_batch())).ok();
+        let others: Vec<_> = (1..threads).filter_map(start).collect();
+        let mut results = work_off(runtime.batched());
+        for other in others {
+            results.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        results
+    });
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_have_the_order_of_the_containers() {
+        for count in [0, 1, 1000] {
+            let containers = Vec::from_iter(0..count);
+            let visited = visit(&Runtime::from_environment(), &containers, |_, number| {
+                thread::yield_now();
+                *number
+            });
+            assert_eq!(visited, containers);
+        }
+    }
+}
