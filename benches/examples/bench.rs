@@ -5,16 +5,18 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{commands, counts, names, published, report};
+use cnm_benches::{commands, counts, data_path, names, published, report, two_hosts};
 
 const USAGE: &str = "\
-usage: bench [--ours DIR] [--reference DIR] [--minimum FILE] [--json FILE] [--endpoints N] [--only TEXT]
+usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE] [--json FILE] [--endpoints N]
+             [--only TEXT]
 
 Compares the plugins bridge, macvlan and complete networks of podman and nerdctl. Needs root. Everything happens in
 network and mount namespaces.
 
   --ours DIR        folder of our plugins (bin)
   --reference DIR   folder of the reference plugins (/usr/lib/cni)
+  --netavark COMMAND  how netavark is run (/usr/lib/podman/netavark)
   --minimum FILE    the program `minimum` (in the folder of this program)
   --json FILE       also write the results there
   --endpoints N     endpoints for each candidate (200)
@@ -22,6 +24,7 @@ network and mount namespaces.
 
 struct Options {
     paths: Paths,
+    netavark: String,
     json: Option<PathBuf>,
     endpoints: usize,
     only: Option<String>,
@@ -32,6 +35,7 @@ fn options() -> Result<Option<Options>> {
     let (mut ours, mut reference) = (PathBuf::from("bin"), PathBuf::from("/usr/lib/cni"));
     let mut minimum = std::env::current_exe()?.with_file_name("minimum");
     let (mut json, mut endpoints, mut only) = (None, 200, None);
+    let mut netavark = String::from("/usr/lib/podman/netavark");
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
         if matches!(argument.as_str(), "-h" | "--help") {
@@ -41,6 +45,7 @@ fn options() -> Result<Option<Options>> {
         match argument.as_str() {
             "--ours" => ours = value()?.into(),
             "--reference" => reference = value()?.into(),
+            "--netavark" => netavark = value()?,
             "--minimum" => minimum = value()?.into(),
             "--json" => json = Some(value()?.into()),
             "--endpoints" => endpoints = value()?.parse().context("--endpoints")?,
@@ -67,7 +72,7 @@ fn options() -> Result<Option<Options>> {
         minimum: present(minimum.clone(), minimum.clone(), "run `make bench`, which builds it"),
     };
     present(names::AARDVARK.into(), names::AARDVARK.into(), "run `apt-get install aardvark-dns`");
-    Ok(Some(Options { paths, json, endpoints, only, missing }))
+    Ok(Some(Options { paths, netavark, json, endpoints, only, missing }))
 }
 
 #[expect(clippy::print_stdout, reason = "the table is the output")]
@@ -106,6 +111,12 @@ fn main() -> Result<()> {
         let rows = names::run_in_cluster(&options.paths).context(names::CLUSTER_CASE)?;
         print!("{}", report::table(&rows));
         results.rows.extend(rows);
+    }
+    if wanted(data_path::CASE) {
+        print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);
+    }
+    if wanted(two_hosts::CASE) {
+        print!("{}", two_hosts::run(&options.paths).context(two_hosts::CASE)?);
     }
     if let Some(directory) = options.paths.ours.as_ref().filter(|_| wanted(commands::CASE)) {
         print!("{}", commands::run(directory).context(commands::CASE)?);

@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::host::Host;
-use crate::process::Invocation;
 
 /// Its name in the report.
 pub const CASE: &str = "commands for all containers";
-/// The numbers of networks. Each has two containers.
-const NETWORKS: [usize; 2] = [125, 500];
+/// A small host and one with four times as much: the number of networks, and that of the containers in each.
+const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 50), (20, 50)], [(125, 2), (500, 2)]];
 /// The commands, in this order. `rm` gets the names of all networks.
 const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];
 
@@ -21,35 +20,31 @@ const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];
 /// # Errors
 /// If a command fails.
 pub fn run(directory: &Path) -> Result<String> {
-    let [few, many] = NETWORKS;
-    let (small, large) = (measure(directory, few)?, measure(directory, many)?);
-    let mut table = format!("\n{CASE}: {few} and {many} networks with two containers each\n");
-    for ((command, small), large) in COMMANDS.iter().zip(small).zip(large) {
-        let (small, large) = (small.as_secs_f64(), large.as_secs_f64());
-        writeln!(table, "  cnm {command:<12}{small:7.2} s {large:7.2} s   {:.1} times", large / small)?;
+    let mut table = String::new();
+    for [(few, containers), large] in HOSTS {
+        writeln!(table, "\n{CASE}: {few} and {} networks with {containers} containers each", large.0)?;
+        let (small, large) = (measure(directory, (few, containers))?, measure(directory, large)?);
+        for ((command, small), large) in COMMANDS.iter().zip(small).zip(large) {
+            let (small, large) = (small.as_secs_f64(), large.as_secs_f64());
+            writeln!(table, "  cnm {command:<12}{small:7.2} s {large:7.2} s   {:.1} times", large / small)?;
+        }
     }
     Ok(table)
 }
 
-fn measure(directory: &Path, networks: usize) -> Result<Vec<Duration>> {
-    let host = Host::new(2 * networks).context("make a host")?;
+fn measure(directory: &Path, (networks, containers): (usize, usize)) -> Result<Vec<Duration>> {
+    let host = Host::new(networks * containers).context("make a host")?;
     let cnm = |line: String| -> Result<Duration> {
-        let environment = [("NETCONFPATH", "/run/networks"), ("PATH", "/usr/sbin:/usr/bin")];
         // The output would not fit into a pipe.
-        let invocation = Invocation {
-            program: "/bin/sh".into(),
-            arguments: vec!["-c".into(), format!("exec {}/cnm {line} >/dev/null", directory.display())],
-            environment: environment.map(|(name, value)| (name.into(), value.into())).into(),
-            input: String::new(),
-        };
-        Ok(host.run(move || invocation.run())??.elapsed)
+        Ok(host.script(&format!("exec {}/cnm {line} >/dev/null", directory.display()), "")?.elapsed)
     };
 
     let names: Vec<String> = (0..networks).map(|number| format!("n{number}")).collect();
     for (number, name) in names.iter().enumerate() {
         cnm(format!("create --subnet 10.{}.{}.0/24 {name}", 100 + number / 250, number % 250))?;
-        cnm(format!("connect {name} sandbox{}", 2 * number))?;
-        cnm(format!("connect {name} sandbox{}", 2 * number + 1))?;
+        for sandbox in number * containers..(number + 1) * containers {
+            cnm(format!("connect {name} sandbox{sandbox}"))?;
+        }
     }
     let line = |command: &str| {
         if command.starts_with("rm") { format!("{command} {}", names.join(" ")) } else { command.into() }

@@ -11,6 +11,8 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
+use crate::process::{Invocation, Outcome};
+
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A thread in new namespaces, which runs functions.
@@ -72,6 +74,48 @@ impl Host {
         // In a new thread, which need not leave the sandbox.
         self.run(move || std::thread::spawn(move || enter(&path).map(|()| work())).join().ok())?
             .context("a thread in a sandbox panicked")?
+    }
+
+    /// The network namespace of a sandbox, or that of the host.
+    ///
+    /// # Errors
+    /// If there is no such sandbox.
+    pub fn netns(&self, sandbox: Option<usize>) -> Result<File> {
+        let path = match sandbox {
+            Some(number) => self.sandboxes.get(number).context("no such sandbox")?.clone(),
+            None => "/proc/thread-self/ns/net".into(),
+        };
+        Ok(self.run(move || File::open(path))??)
+    }
+
+    /// Connects two hosts by the links `eth0`, with the addresses 192.0.2.1 and 192.0.2.2. They are each other's router.
+    ///
+    /// # Errors
+    /// If `ip` fails.
+    pub fn connect(&self, other: &Self) -> Result<()> {
+        let thread = other.run(nix::unistd::gettid)?;
+        self.command(&format!("ip link add eth0 type veth peer name eth0 netns /proc/{thread}/ns/net"))?;
+        for (host, own, router) in [(self, 1, 2), (other, 2, 1)] {
+            host.command(&format!("ip address add 192.0.2.{own}/24 dev eth0"))?;
+            host.command("ip link set eth0 up")?;
+            host.command(&format!("ip route add default via 192.0.2.{router}"))?;
+        }
+        Ok(())
+    }
+
+    /// Runs a shell script on the host. `NETCONFPATH` is a folder of the host.
+    ///
+    /// # Errors
+    /// If one of its commands fails.
+    pub fn script(&self, script: &str, input: &str) -> Result<Outcome> {
+        let environment = [("NETCONFPATH", "/run/networks"), ("PATH", "/usr/sbin:/usr/bin")];
+        let invocation = Invocation {
+            program: "/bin/sh".into(),
+            arguments: vec!["-ec".into(), script.into()],
+            environment: environment.map(|(name, value)| (name.into(), value.into())).into(),
+            input: input.into(),
+        };
+        self.run(move || invocation.run())?
     }
 
     /// Runs a command line on the host.

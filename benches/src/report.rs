@@ -126,6 +126,14 @@ pub fn table(rows: &[Row]) -> String {
             );
         }
     }
+
+    let median = |what: &str| {
+        let row = rows.iter().find(|row| row.what == what && row.implementation == Implementation::Ours);
+        row.map(|row| row.sample.percentile(50))
+    };
+    if let Some((del, add)) = median("DEL").zip(median("ADD")) {
+        let _ = writeln!(text, "  our DEL in units of our ADD: {:.2}", del / add);
+    }
     text
 }
 

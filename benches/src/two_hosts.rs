@@ -1,0 +1,169 @@
+//! An overlay across two hosts: what packets cost against flannel's wiring, and how soon a new container reaches the
+//! other host.
+
+use std::fmt::Write;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
+use std::path::{self, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use crate::cases::Paths;
+use crate::host::Host;
+use crate::process::Invocation;
+use crate::traffic::{self, Path, heading, row};
+
+/// Its name in the report.
+pub const CASE: &str = "packets between two hosts";
+/// The containers whose first connection is measured.
+const NEW_CONTAINERS: usize = 24;
+/// The first container of the second host.
+const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 94, 2, 2), 80);
+/// TCP and ARP repeat a packet after a second.
+const STALL: Duration = Duration::from_millis(900);
+
+/// Two hosts with `overlay-agent`, and a container on each.
+struct Overlay {
+    hosts: [Host; 2],
+    agents: Vec<Child>,
+    cnm: PathBuf,
+    /// How long `cnm connect` took for the first container of the first host.
+    first_connect: Duration,
+}
+
+/// Measures both, and returns the tables.
+///
+/// # Errors
+/// If a set-up fails.
+pub fn run(paths: &Paths) -> Result<String> {
+    let (Some(ours), Some(reference)) = (&paths.ours, &paths.reference) else { return Ok(String::new()) };
+    let (overlay, flannel) = (Overlay::start(ours)?, wire_like_flannel(reference)?);
+
+    let mut table = heading(CASE);
+    for filter in [0, 1] {
+        for host in overlay.hosts.iter().chain(&flannel) {
+            host.script(&format!("echo {filter} >/proc/sys/net/bridge/bridge-nf-call-iptables"), "")?;
+        }
+        let rates = traffic::measure(vec![path(&overlay.hosts)?, path(&flannel)?])?;
+        table += &row(&format!("against flannel's VXLAN, bridge-nf-call-iptables={filter}"), rates[0], rates[1]);
+    }
+
+    let stalls = overlay.count_stalls()?;
+    writeln!(table, "  first connections, right after `cnm connect`, that stall: {stalls} of {NEW_CONTAINERS}")?;
+    writeln!(
+        table,
+        "  first `cnm connect` of a host, 2 s after `cnm create`: {} ms",
+        overlay.first_connect.as_millis()
+    )?;
+    Ok(table)
+}
+
+fn connect_hosts(sandboxes: usize) -> Result<[Host; 2]> {
+    let hosts = [Host::new(sandboxes)?, Host::new(1)?];
+    hosts[0].connect(&hosts[1])?;
+    Ok(hosts)
+}
+
+fn path([first, second]: &[Host; 2]) -> Result<Path> {
+    Ok(Path { client: first.netns(Some(0))?, server: second.netns(Some(0))?, address: SERVER, port: SERVER.port() })
+}
+
+impl Overlay {
+    fn start(directory: &path::Path) -> Result<Self> {
+        let (hosts, agent) = (connect_hosts(1 + NEW_CONTAINERS)?, directory.join("overlay-agent"));
+        let key = hosts[0].script(&format!("{} --new-key", agent.display()), "")?.output;
+        let mut overlay = Self { hosts, agents: Vec::new(), cnm: directory.join("cnm"), first_connect: Duration::ZERO };
+
+        for (host, name) in overlay.hosts.iter().zip(["one", "two"]) {
+            let config =
+                format!("name = \"{name}\"\nseeds = [\"192.0.2.1\", \"192.0.2.2\"]\nkey = \"{}\"\n", key.trim());
+            host.script("umask 077; cat >/run/agent.toml", &config)?;
+            let arguments = vec!["--config".into(), "/run/agent.toml".into()];
+            let agent = Invocation { program: agent.clone(), arguments, environment: Vec::new(), input: String::new() };
+            let mut command = agent.command()?;
+            overlay.agents.push(host.run(move || command.stderr(Stdio::null()).spawn())??);
+        }
+
+        // Like the network of a Kubernetes node, it has no resolver.
+        let cnm = overlay.cnm.display();
+        for host in overlay.hosts.iter().rev() {
+            host.script(
+                &format!("sleep 2; {cnm} create -d overlay --disable-dns --subnet 10.94.0.0/16 net; sleep 2"),
+                "",
+            )?;
+            let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+            overlay.first_connect = host.script(&format!("{cnm} connect net sandbox0 --cap '{ports}'"), "")?.elapsed;
+        }
+        overlay.hosts[0].script("sleep 1", "")?;
+        Ok(overlay)
+    }
+
+    /// Connects new containers, and counts those whose first connection to the other host takes a second.
+    fn count_stalls(&self) -> Result<usize> {
+        let [first, second] = &self.hosts;
+        let _listener = second.run_in_sandbox(0, || TcpListener::bind(SERVER))??;
+        let mut stalls = 0;
+        for sandbox in 1..=NEW_CONTAINERS {
+            first.script(&format!("sleep 0.1; exec {} connect net sandbox{sandbox}", self.cnm.display()), "")?;
+            let connect = || {
+                let start = Instant::now();
+                TcpStream::connect_timeout(&SERVER.into(), 5 * STALL).map(|_| start.elapsed())
+            };
+            stalls +=
+                usize::from(first.run_in_sandbox(sandbox, connect)?.context("connect to the other host")? > STALL);
+        }
+        Ok(stalls)
+    }
+}
+
+impl Drop for Overlay {
+    fn drop(&mut self) {
+        for agent in &mut self.agents {
+            // Ignore errors: it has ended already.
+            let _ = agent.kill().and_then(|()| agent.wait());
+        }
+    }
+}
+
+/// Two hosts with the links, routes and rules that flannel creates: the reference plugins `bridge` and `portmap`, a
+/// VXLAN device with a route to the other host's subnet, masquerading, and two accept rules.
+fn wire_like_flannel(reference: &path::Path) -> Result<[Host; 2]> {
+    let hosts = connect_hosts(1)?;
+    for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
+        let add = |plugin: &str, conf: serde_json::Value| {
+            let variables = "CNI_COMMAND=ADD CNI_CONTAINERID=c CNI_NETNS=/run/netns/sandbox0 CNI_IFNAME=eth0";
+            host.script(&format!("{variables} CNI_PATH={0} {0}/{plugin}", reference.display()), &conf.to_string())
+        };
+        let ipam = json!({"type": "host-local", "subnet": format!("10.94.{own}.0/24")});
+        let bridge = json!({"cniVersion": "1.0.0", "name": "net", "type": "bridge", "isDefaultGateway": true, "mtu": 1450, "ipam": ipam});
+        let result: serde_json::Value = serde_json::from_str(&add("bridge", bridge)?.output)?;
+        ensure!(result["ips"][0]["address"] == format!("10.94.{own}.2/24"), "another address: {result}");
+        let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
+        add(
+            "portmap",
+            json!({"cniVersion": "1.0.0", "name": "net", "type": "portmap", "runtimeConfig": ports, "prevResult": result}),
+        )?;
+
+        let (all, subnet) = ("10.94.0.0/16", format!("10.94.{own}.0/24"));
+        let script = format!(
+            "ip link add vx address 02:00:00:00:00:0{own} mtu 1450 up type vxlan id 1 local 192.0.2.{own} dev eth0 dstport 8472 nolearning
+             ip address add 10.94.{own}.0/32 dev vx
+             ip neighbour add 10.94.{other}.0 lladdr 02:00:00:00:00:0{other} dev vx
+             bridge fdb add 02:00:00:00:00:0{other} dev vx dst 192.0.2.{other} self
+             ip route add 10.94.{other}.0/24 via 10.94.{other}.0 dev vx onlink
+             iptables -N OVERLAY; iptables -A FORWARD -j OVERLAY
+             for side in -s -d; do iptables -A OVERLAY $side {all} -j ACCEPT; done
+             iptables -t nat -N OVERLAY; iptables -t nat -A POSTROUTING -j OVERLAY
+             for match in '-m mark --mark 0x4000/0x4000' '-s {subnet} -d {all}' '-s {all} -d {subnet}' '! -s {all} -d {subnet}'; do
+                 iptables -t nat -A OVERLAY $match -j RETURN
+             done
+             for match in '-s {all} ! -d 224.0.0.0/4' '! -s {all} -d {all}'; do
+                 iptables -t nat -A OVERLAY $match -j MASQUERADE --random-fully
+             done"
+        );
+        host.script(&script, "")?;
+    }
+    Ok(hosts)
+}
