@@ -144,11 +144,19 @@ fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (need
 
 ##@ Measure
 
-bench: all ## compare the speed with the reference plugins (root); writes target/bench.json
+# netavark of Debian 13, with the libraries of that release.
+NETAVARK = cd $(abspath $(OUT))/debian-13; usr/lib/*-linux-gnu/ld-linux-*.so.? --library-path usr/lib/*-linux-gnu \
+	usr/lib/podman/netavark --firewall-driver nftables
+bench: all ## compare the speed with the newest reference plugins, netavark and flannel (root); writes target/bench.json
 	@scripts/install-packages bench
+	@scripts/install-packages test
+	scripts/debian-root 13
+	scripts/debian-root sid
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
 	@triple=$$(scripts/static-target) && \
-	"$(OUT)/$$triple/release/examples/bench" --ours bin --endpoints $(ENDPOINTS) --json "$(OUT)/bench.json"
+	"$(OUT)/$$triple/release/examples/bench" --ours bin --endpoints $(ENDPOINTS) --json "$(OUT)/bench.json" \
+		--reference "$(OUT)/debian-sid/usr/lib/cni" --netavark "$(NETAVARK)"
+	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-podman
 
 bench-overlay: all ## measure overlay-agent on 25 hosts in namespaces, and on 300 simulated ones (root; 15 minutes)
 	@scripts/install-packages bench

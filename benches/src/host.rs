@@ -88,7 +88,8 @@ impl Host {
         Ok(self.run(move || File::open(path))??)
     }
 
-    /// Connects two hosts by the links `eth0`, with the addresses 192.0.2.1 and 192.0.2.2. They are each other's router.
+    /// Connects two hosts by the links `eth0`, with the addresses 192.0.2.1 and 192.0.2.2. They are each other's
+    /// router.
     ///
     /// # Errors
     /// If `ip` fails.

@@ -102,7 +102,8 @@ impl Redirection {
         Ok(installed)
     }
 
-    /// Opens the sockets and installs the rules in the network namespace of this thread, by the first method that works.
+    /// Opens the sockets and installs the rules in the network namespace of this thread, by the first method that
+    /// works.
     fn install_here(&self, open: &OpenSockets, needs_nat: bool, inherited: &mut Inherited) -> io::Result<Installed> {
         let mut opened = BTreeMap::new();
         let mut bind = |address: SocketAddr| -> io::Result<()> {

@@ -7,8 +7,8 @@ use std::os::fd::AsFd;
 use netlink::Netlink;
 use system::grace_period::ParkedSocket;
 
-/// A netfilter socket. After any process has deleted something in nf_tables, closing one waits for a grace period. So it
-/// is parked.
+/// A netfilter socket. After any process has deleted something in nf_tables, closing one waits for a grace period. So
+/// it is parked.
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,

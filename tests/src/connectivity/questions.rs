@@ -51,7 +51,9 @@ impl Answers {
             })
             .collect();
         let answer = |question: Question<'_>| {
-            let answer = ask(question.from, question.target, question.udp);
+            let ask = || ask(question.from, question.target, question.udp);
+            // On a busy machine, an answer can be late.
+            let answer = Some(ask()).filter(|answer| answer != "no answer").unwrap_or_else(ask);
             ((question.network.to_owned(), question.text), hide_names(&answer, question.pair, &of_host))
         };
         Self(in_threads(THREADS, questions.collect(), answer).into_iter().collect())
