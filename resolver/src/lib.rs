@@ -47,14 +47,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use dns::Directory;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::log;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use upgrade::Inherited;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
-const MOST_FILES: u64 = 1 << 20;
+const MOST_FILES: rlim_t = 1 << 20;
 /// How long another instance may need to end.
 const END_LIMIT: Duration = Duration::from_secs(2);
 

@@ -24,6 +24,8 @@ const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
+/// The files of all locks.
+pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_LOCK];
 /// The folder of the files if `/run` is read-only.
 const OTHER_FOLDER: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
@@ -41,7 +43,7 @@ enum Lock {
     /// flock(2).
     File(LockMode),
     /// `F_OFD_SETLK` of fcntl(2) for the byte at this offset. The file can be shorter.
-    Byte(i64, LockMode),
+    Byte(libc::off_t, LockMode),
 }
 
 impl Lock {
@@ -64,7 +66,12 @@ impl Lock {
     }
 }
 
-fn lock_byte(file: &File, offset: i64, mode: LockMode, wait: bool) -> io::Result<()> {
+/// The byte that stands for a number. A 32-bit `off_t` keeps its low bits.
+const fn byte_offset(number: u64) -> libc::off_t {
+    number as libc::off_t & libc::off_t::MAX
+}
+
+fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, wait: bool) -> io::Result<()> {
     let kind = match mode {
         LockMode::Shared => libc::F_RDLCK,
         LockMode::Exclusive => libc::F_WRLCK,
@@ -103,7 +110,7 @@ pub fn lock_dns() -> Result<File, KernelError> {
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
     let inode = namespace.metadata().map_err(|error| KernelError::io("read the inode of the sandbox", &error))?.ino();
-    open_and_lock(SANDBOX_LOCKS, Lock::Byte(inode.cast_signed(), LockMode::Exclusive))
+    open_and_lock(SANDBOX_LOCKS, Lock::Byte(byte_offset(inode), LockMode::Exclusive))
 }
 
 /// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove the network or
@@ -112,7 +119,7 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
-    open_and_lock(NETWORK_LOCKS, Lock::Byte(network_group(name).into(), mode))
+    open_and_lock(NETWORK_LOCKS, Lock::Byte(byte_offset(network_group(name).into()), mode))
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.

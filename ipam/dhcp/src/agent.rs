@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use cni::json::{Json, Node};
 use cni::{Error, Version};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::daemon::{NewBinary, watch_binary};
 use system::{file, log};
 
@@ -43,9 +43,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// How often it looks for containers that have ended, and whether it is still needed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The file descriptors that a thread needs at most for a lease.
-const FILES_PER_WORKER: u64 = 8;
+const FILES_PER_WORKER: rlim_t = 8;
 /// The most threads that work in the background.
-const MAX_WORKERS: u64 = 256;
+const MAX_WORKERS: rlim_t = 256;
 
 /// The daemon.
 pub(crate) struct Agent {
@@ -224,7 +224,7 @@ impl Agent {
 }
 
 /// Raises the limit of open files, which the daemon has inherited from the runtime, as far as it may. Returns it.
-fn raise_file_limit() -> u64 {
+fn raise_file_limit() -> rlim_t {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
 }

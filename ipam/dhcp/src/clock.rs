@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 use system::log;
 
@@ -10,7 +11,7 @@ const LOG_INTERVAL: i64 = 600;
 
 /// Seconds since the boot. Unlike `Instant`, they go on during a suspend. Unlike the time of day, they cannot be set.
 pub(crate) fn now() -> i64 {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec())
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.num_seconds())
 }
 
 /// The time of the boot, in seconds since 1970. It changes when the clock is set.

@@ -11,6 +11,7 @@ use cni::json::Node;
 use cni::{AddResult, Code, Error};
 use ipnet::IpNet;
 use model::Mac;
+use nix::sys::resource::rlim_t;
 use system::log;
 
 use crate::binding::Binding;
@@ -61,7 +62,7 @@ struct Target {
 pub(crate) struct Leases {
     pub(crate) settings: Settings,
     /// How many file descriptors may keep network namespaces. Further leases open theirs when they need it.
-    max_open_netns: u64,
+    max_open_netns: rlim_t,
     slots: Mutex<BTreeMap<Attachment, Arc<Slot>>>,
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Leases {
     /// Takes over the leases of an earlier daemon.
-    pub(crate) fn open(settings: Settings, max_open_netns: u64) -> Self {
+    pub(crate) fn open(settings: Settings, max_open_netns: rlim_t) -> Self {
         let leases = Self { settings, max_open_netns, slots: Mutex::default() };
         for lease in store::read_all(&leases.settings.socket) {
             let attachment = lease.attachment.clone();
@@ -93,7 +94,7 @@ impl Leases {
 
     /// Returns the file if descriptors are plentiful. The kernel assigns the lowest free number.
     fn keep_open(&self, netns: File) -> Option<File> {
-        (u64::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
+        (rlim_t::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
     }
 
     /// Changes the slot of an attachment for a request, which takes precedence over the work in the background.

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 
 /// How many nanoseconds timestamps may be wrong: some file systems round to two seconds, and NTP corrects the clock. A
@@ -75,7 +76,7 @@ pub(crate) fn wall_clock() -> i64 {
 
 fn read(clock: ClockId) -> i64 {
     // Every supported kernel has both clocks.
-    clock_gettime(clock).map_or(0, |time| nanoseconds(time.tv_sec(), time.tv_nsec()))
+    clock_gettime(clock).map_or(0, |time| time.num_nanoseconds())
 }
 
 /// Converts seconds and nanoseconds to nanoseconds.

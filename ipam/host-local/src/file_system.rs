@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::fcntl::{AT_FDCWD, OFlag};
 use nix::sys::stat::{UtimensatFlags, utimensat};
-use nix::sys::time::TimeSpec;
+use nix::sys::time::{TimeSpec, TimeValLike};
 
 use crate::boot::nanoseconds;
 
@@ -63,7 +63,7 @@ pub(crate) trait FileSystem {
 
     /// Sets the modification time, in nanoseconds since 1970.
     fn set_modified(&self, path: &Path, modified: i64) -> io::Result<()> {
-        let time = TimeSpec::new(modified.div_euclid(1_000_000_000), modified.rem_euclid(1_000_000_000));
+        let time = TimeSpec::nanoseconds(modified);
         Ok(utimensat(AT_FDCWD, path, &TimeSpec::UTIME_OMIT, &time, UtimensatFlags::FollowSymlink)?)
     }
 
