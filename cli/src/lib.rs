@@ -7,6 +7,7 @@ mod graph;
 mod hosts;
 mod ingress_ports;
 mod inspect;
+mod installation;
 mod output;
 mod rootless;
 mod template;
@@ -17,7 +18,7 @@ use std::slice::from_ref;
 
 use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
 use cni::{Code, Error, Version};
-use commands::{cluster, connect, install, network, overlay, prune, repair, sandbox, status, upgrade};
+use commands::{cluster, connect, install, network, overlay, prune, repair, sandbox, status, uninstall, upgrade};
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::privileges::require_root;
@@ -68,6 +69,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
             Ok(Output::new(script.clone(), json!({"script": script})))
         }
         Command::Install(arguments) => install::install(&runtime, &arguments, units),
+        Command::Uninstall(arguments) => uninstall::uninstall(&runtime, &arguments),
         Command::Upgrade => require_root().and_then(|()| upgrade::upgrade(&runtime)),
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {

@@ -1,4 +1,4 @@
-//! The arguments of `rm`, `prune`, `repair` and `install`.
+//! The arguments of `rm`, `prune`, `repair`, `install` and `uninstall`.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -71,7 +71,7 @@ pub(crate) struct InstallArguments {
     /// Directory for the plugins
     #[arg(value_name = "DIRECTORY", default_value = "/opt/cni/bin")]
     pub(crate) plugin_dir: PathBuf,
-    /// Directory for cnm and overlay-agent
+    /// Directory for cnm and overlay-agent. Completion and manual pages are put into share, beside it
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
     pub(crate) bin_dir: PathBuf,
     /// Directory for podman's network drivers
@@ -81,6 +81,17 @@ pub(crate) struct InstallArguments {
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/lib/systemd/system")]
     pub(crate) unit_dir: PathBuf,
     /// Install below this directory, like DESTDIR, and change nothing that runs
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) root: Option<PathBuf>,
+}
+
+/// The arguments of `uninstall`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct UninstallArguments {
+    /// The --bin-dir of `cnm install`. The other directories are known by it
+    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
+    pub(crate) bin_dir: PathBuf,
+    /// Remove only the files below this directory, like DESTDIR, and change nothing that runs
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) root: Option<PathBuf>,
 }

@@ -26,7 +26,7 @@ use clap_complete::{ArgValueCandidates, Shell};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
-pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments};
+pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments, UninstallArguments};
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -102,10 +102,17 @@ pub(crate) enum Command {
     ///
     /// For example, write the script for bash to /etc/bash_completion.d/cnm.
     Completion { shell: Shell },
-    /// Put the plugins where container runtimes search for them, and the drivers where podman does
+    /// Install the plugins, commands, drivers, systemd units, shell completion and manual pages
     ///
-    /// Use it after `cargo install`. It is also the whole upgrade: it ends with `cnm upgrade`.
+    /// Run it from the unpacked archive, or after `cargo install`. Plugins of other projects that have the same names
+    /// are kept in the subdirectory replaced-by-cnm. It is also the whole upgrade: it ends with `cnm upgrade`.
     Install(InstallArguments),
+    /// Remove cnm from this host, and restore the plugins that it has replaced
+    ///
+    /// Removes the networks of `cnm network create`, takes the host out of its cluster, stops the services, and deletes
+    /// the firewall tables and the files of `cnm install`. It changes nothing while a container is connected, or while
+    /// podman or Docker has a network with a driver of cnm. If cnm is from a package, remove the package afterwards.
+    Uninstall(UninstallArguments),
     /// Switch daemons and running containers to the installed version
     ///
     /// Reloads systemd, replaces each running daemon whose binary was replaced, and runs `cnm repair`. Containers stay
@@ -319,20 +326,30 @@ pub(crate) fn complete() {
     CompleteEnv::with_factory(Arguments::command).var(COMPLETE).complete();
 }
 
-/// Writes a manual page for each command to an existing directory.
+/// The manual pages of all commands: file names and contents.
+pub(crate) fn manual_pages() -> Vec<(String, String)> {
+    let mut root = Arguments::command().disable_help_subcommand(true);
+    root.build();
+
+    let (mut commands, mut pages) = (vec![root], Vec::new());
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned());
+        let (page, mut roff) = (clap_mangen::Man::new(command), Vec::new());
+        // Writing to a vector cannot fail.
+        let _ = page.render(&mut roff);
+        // The last section has tables and examples. `.nf` keeps their line breaks.
+        let roff = String::from_utf8_lossy(&roff).replace("\n.SH EXTRA\n", "\n.SH NOTES\n.nf\n");
+        pages.push((page.get_filename(), roff));
+    }
+    pages
+}
+
+/// Writes the manual pages to an existing directory.
 ///
 /// # Errors
 /// If a file cannot be written.
 pub(crate) fn write_manual(directory: &Path) -> io::Result<()> {
-    clap_mangen::generate_to(Arguments::command(), directory)?;
-    for entry in fs::read_dir(directory)? {
-        let page = entry?.path();
-        if page.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"cnm")) {
-            // The last section has tables and examples. `.nf` keeps their line breaks.
-            fs::write(&page, fs::read_to_string(&page)?.replace("\n.SH EXTRA\n", "\n.SH NOTES\n.nf\n"))?;
-        }
-    }
-    Ok(())
+    manual_pages().into_iter().try_for_each(|(name, roff)| fs::write(directory.join(name), roff))
 }
 
 impl NetworkCommand {

@@ -1,24 +1,32 @@
 //! `cnm install`: puts the binaries where container runtimes and systemd search for them.
 
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use clap_complete::Shell;
 use cni::{Code, Error};
 use libcni::runtime::{Runtime, own_plugins};
 use networks::privileges::require_root;
 use networks::store::podman::DRIVERS;
+use networks::uninstall::STATE_DIRECTORIES;
 use serde_json::json;
 use system::daemon::has_systemd;
-use system::file::{self, Access, Durability, is_same_file};
+use system::file::is_same_file;
 use system::process::{Call, run};
 
-use super::upgrade::{REPAIR_UNIT, systemctl, upgrade};
-use crate::arguments::InstallArguments;
+use super::upgrade::{DOCKER_UNIT, REPAIR_UNIT, systemctl, upgrade};
+use crate::arguments::{InstallArguments, completion, manual_pages};
+use crate::installation::{Installation, Item, share_directory};
 use crate::output::Output;
 
-/// Installs the plugins, the commands, podman's drivers and the systemd `units`, and switches the host to them.
+/// Where each shell searches for completion scripts, below `share`.
+const COMPLETIONS: [(Shell, &str); 3] = [
+    (Shell::Bash, "bash-completion/completions/cnm"),
+    (Shell::Zsh, "zsh/site-functions/_cnm"),
+    (Shell::Fish, "fish/vendor_completions.d/cnm.fish"),
+];
+
+/// Installs the plugins, the commands, podman's drivers, the systemd `units`, the completion and the manual pages, and
+/// switches the host to them.
 ///
 /// # Errors
 /// If the binary of the plugins is not beside `cnm`, or a file cannot be written.
@@ -31,37 +39,39 @@ pub(crate) fn install(
     if root.is_none() {
         require_root()?;
     }
-    let [plugin_dir, bin_dir, driver_dir, unit_dir] = [plugin_dir, bin_dir, driver_dir, unit_dir].map(|directory| {
-        root.as_ref()
-            .map_or_else(|| directory.clone(), |root| root.join(directory.strip_prefix("/").unwrap_or(directory)))
-    });
+    let mut installation = Installation::open(root.as_deref(), bin_dir)?;
+    let [plugin_dir, bin_dir, driver_dir, unit_dir] =
+        [plugin_dir, bin_dir, driver_dir, unit_dir].map(|directory| installation.locate(directory));
 
     let (plugins, names) = find_plugins()?;
     let names: Vec<&str> = names.split_whitespace().collect();
     let driver_names = DRIVERS.map(|(name, _)| name);
-    // The plugin `dnsname` searches for the resolver beside the plugins. It comes first, because a plugin needs the
-    // resolver of its version.
-    link(&plugins.with_file_name(dns::PROGRAM), &plugin_dir, &[dns::PROGRAM])?;
-    link(&plugins, &plugin_dir, &names)?;
-    link(&plugins.with_file_name("cnm"), &driver_dir, &driver_names)?;
+    let mut items = vec![
+        // The plugin `dnsname` searches for the resolver beside the plugins. It comes first, because a plugin needs the
+        // resolver of its version.
+        Item::Binary { source: plugins.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
+        Item::Plugins { source: plugins.clone(), directory: &plugin_dir, names: &names },
+        Item::Plugins { source: plugins.with_file_name("cnm"), directory: &driver_dir, names: &driver_names },
+    ];
     for command in ["cnm", "overlay-agent"] {
         // `cargo install` may have put it there, or left out the agent.
-        let source = plugins.with_file_name(command);
-        if source.exists() && !is_same_file(&source, &bin_dir.join(command)) {
-            link(&source, &bin_dir, &[command])?;
+        let (source, path) = (plugins.with_file_name(command), bin_dir.join(command));
+        if source.exists() && !is_same_file(&source, &path) {
+            items.push(Item::Binary { source, path });
         }
     }
+    items.extend(units.iter().map(|(name, text)| Item::Text { path: unit_dir.join(name), text: (*text).to_owned() }));
+    items.extend(documentation(&share_directory(&bin_dir)));
 
-    // Only at the first installation: the administrator may disable it.
-    let is_watcher_new = !unit_dir.join(REPAIR_UNIT).exists();
-    let mut unit_files = Vec::new();
-    for (name, text) in units {
-        let path = unit_dir.join(name);
-        file::replace(&path, &unit_dir.join(".cnm-new"), text.as_bytes(), Access::Public, Durability::Synced)
-            .map_err(|error| failed(&path, &error))?;
-        unit_files.push(path.display().to_string());
+    // Only at the first installation: the administrator may disable them.
+    let new_units: Vec<&str> =
+        [REPAIR_UNIT, DOCKER_UNIT].into_iter().filter(|unit| !unit_dir.join(unit).exists()).collect();
+    if root.is_none() {
+        STATE_DIRECTORIES.into_iter().for_each(|directory| installation.record_missing(Path::new(directory)));
     }
+    let kept = installation.install(&items)?;
 
+    let unit_files: Vec<String> = units.iter().map(|(name, _)| unit_dir.join(name).display().to_string()).collect();
     let mut output = Output::new(
         format!(
             "{}: {}\n{}: {}\n{}\n",
@@ -76,30 +86,40 @@ pub(crate) fn install(
             "drivers": {"folder": driver_dir, "names": driver_names},
             "unit": unit_files[0],
             "units": unit_files,
+            "kept": kept,
         }),
     );
+    for directory in &kept {
+        output.text += &format!("the replaced plugins are in {}; `cnm uninstall` restores them\n", directory.display());
+    }
     if root.is_none() {
         let mut runtime = runtime.clone();
         runtime.path.insert_str(0, &format!("{}:", plugin_dir.display()));
         let upgraded = upgrade(&runtime)?;
         output.text.push_str(&upgraded.text);
         output.json["upgrade"] = upgraded.json;
-        if is_watcher_new {
-            output.text.push_str(&enable_watcher());
-        }
+        output.text.extend(new_units.into_iter().map(enable_unit));
     }
     Ok(output)
 }
 
-/// Enables `cnm repair --watch`, and returns a line about it.
-fn enable_watcher() -> String {
+/// The completion scripts and the manual pages.
+fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
+    let mut files = COMPLETIONS.map(|(shell, path)| (share.join(path), completion(shell))).to_vec();
+    files.extend(manual_pages().into_iter().map(|(name, roff)| (share.join("man/man1").join(name), roff)));
+    files.into_iter().map(|(path, text)| Item::Text { path, text }).collect()
+}
+
+/// Enables and starts a unit, and returns a line about it.
+fn enable_unit(unit: &str) -> String {
     if !has_systemd() {
-        return "systemd is not running: let the init system run `cnm repair --watch`\n".into();
+        let advice = "systemd is not running: let the init system run `cnm repair --watch`\n";
+        return if unit == REPAIR_UNIT { advice.into() } else { String::new() };
     }
-    match systemctl(&["enable", "--now", REPAIR_UNIT]) {
-        Ok(_) => format!("enabled {REPAIR_UNIT}\n"),
+    match systemctl(&["enable", "--now", unit]) {
+        Ok(_) => format!("enabled {unit}\n"),
         Err(error) => {
-            eprintln!("warning: {REPAIR_UNIT} is not enabled: {error}");
+            eprintln!("warning: {unit} is not enabled: {error}");
             String::new()
         }
     }
@@ -117,31 +137,4 @@ fn find_plugins() -> Result<(PathBuf, String), Error> {
             .with_details("run the cnm that is beside the new plugins; a package has installed them already")
     })?;
     Ok((plugins, String::from_utf8_lossy(&listed.stdout).into_owned()))
-}
-
-fn failed(path: &Path, error: &io::Error) -> Error {
-    Error::new(Code::Io, format!("cannot install {}: {error}", path.display()))
-}
-
-/// Installs an executable under several names, as hard links.
-///
-/// Existing files are replaced by a rename. So a runtime that starts a plugin gets the old or the new file, and never
-/// the error "text file busy".
-fn link(program: &Path, directory: &Path, names: &[&str]) -> Result<(), Error> {
-    let (copy, new_link) = (directory.join(".cnm-new"), directory.join(".cnm-link"));
-    let install = || {
-        fs::create_dir_all(directory)?;
-        // A killed process may have left links to the installed binaries, which must not be written to.
-        file::remove(&copy).and(file::remove(&new_link))?;
-        fs::copy(program, &copy)?;
-        fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
-        fs::File::open(&copy)?.sync_all()?;
-
-        for name in names {
-            fs::hard_link(&copy, &new_link)?;
-            fs::rename(&new_link, directory.join(name))?;
-        }
-        Ok(())
-    };
-    install().and(file::remove(&copy)).map_err(|error| failed(directory, &error))
 }

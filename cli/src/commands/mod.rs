@@ -11,4 +11,5 @@ pub(crate) mod prune;
 pub(crate) mod repair;
 pub(crate) mod sandbox;
 pub(crate) mod status;
+pub(crate) mod uninstall;
 pub(crate) mod upgrade;

@@ -20,6 +20,8 @@ use crate::output::{Output, Style};
 
 /// The unit that runs `cnm repair --watch`.
 pub(super) const REPAIR_UNIT: &str = "cnm-repair.service";
+/// The unit with the socket of Docker's driver.
+pub(super) const DOCKER_UNIT: &str = "cnm-overlay.socket";
 /// How long a daemon may need to execute its new binary, or a supervisor to start it again.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a resolver may need to take over from the previous one.

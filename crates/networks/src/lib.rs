@@ -40,5 +40,6 @@ pub mod status;
 pub mod store;
 pub mod subnets;
 pub mod target;
+pub mod uninstall;
 mod unknown_keys;
 pub mod watch;

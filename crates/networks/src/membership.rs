@@ -53,7 +53,7 @@ pub struct Removed {
 /// # Errors
 /// If the host is in a cluster already, or the agent does not start.
 pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Started), Error> {
-    if Path::new(CONFIG_FILE).exists() || is_agent_running() {
+    if is_member() {
         return Err(already_member("`cnm cluster token` prints the token for other hosts"));
     }
     if let Some(address) = address
@@ -162,6 +162,14 @@ pub fn leave() -> Result<Option<Removed>, Error> {
     Ok(removed)
 }
 
+/// Like [`leave`], but first waits until the agent has noticed that the links of all overlays are deleted.
+pub(crate) fn leave_when_idle() -> Result<Option<Removed>, Error> {
+    if is_agent_running() {
+        wait_for_status(|status| status.networks.is_empty())?;
+    }
+    leave()
+}
+
 /// Removes another host, whose agent does not run.
 ///
 /// # Errors
@@ -173,6 +181,11 @@ pub fn remove(host: &str) -> Result<Removed, Error> {
 fn already_member(reason: &str) -> Error {
     let msg = format!("this host is in a cluster already, or has an unfinished {CONFIG_FILE}");
     Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` takes it out, and deletes the file"))
+}
+
+/// Whether this host is in a cluster, or has the configuration for one.
+pub(crate) fn is_member() -> bool {
+    Path::new(CONFIG_FILE).exists() || is_agent_running()
 }
 
 fn is_agent_running() -> bool {

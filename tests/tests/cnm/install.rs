@@ -1,5 +1,8 @@
-//! `cnm install`, with the programs of cargo.
+//! `cnm install` and `cnm uninstall`.
 
+use std::collections::BTreeSet;
+
+use cnm_tests::eventually;
 use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
@@ -46,4 +49,144 @@ fn the_programs_of_cargo_are_installed_by_one_command() {
     assert!(host.read_file("/usr/local/lib/systemd/system/cnm-ingress.path").unwrap().contains("[Path]"));
     run("install /run/cni");
     assert!(host.run("ls -A /run/cni").starts_with("bandwidth\nbridge\n"));
+}
+
+/// The unpacked archive.
+const CNM: &str = "/run/archive/cnm";
+
+/// A host with the binaries in a directory like the archive, and with two plugins of another project.
+fn host_with_other_plugins() -> TestHost {
+    let host = TestHost::new();
+    host.plugins().copy_to(&host, "/run/archive");
+    for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
+        host.run(&format!("mount -t tmpfs tmpfs {directory}"));
+    }
+    // `cnm uninstall` deletes files in these. Overlays keep the machine's files safe.
+    for (directory, name) in [("/etc", "etc"), ("/var/lib", "lib")] {
+        host.run(&format!("mkdir /run/.cnm-tests-{name} /run/.cnm-tests-{name}-work"));
+        let layers = format!("upperdir=/run/.cnm-tests-{name},workdir=/run/.cnm-tests-{name}-work");
+        host.run(&format!("mount -t overlay -o lowerdir={directory},{layers} overlay {directory}"));
+        host.run(&format!("mkdir -p {directory}/cni"));
+        host.run(&format!("mount -t tmpfs tmpfs {directory}/cni"));
+    }
+    host.write_file("/opt/cni/bin/bridge", "other bridge");
+    host.write_file("/opt/cni/bin/calico", "calico");
+    host.run("ln -s calico /opt/cni/bin/portmap");
+    host
+}
+
+fn list_files(host: &TestHost, directories: &str) -> BTreeSet<String> {
+    let list = format!("find {directories} -type d -printf %p:%m\\n -o -printf %p:%m:%s:%l\\n");
+    host.run(&list).lines().map(String::from).collect()
+}
+
+#[test]
+fn uninstall_restores_the_replaced_plugins_and_the_host() {
+    let host = host_with_other_plugins();
+    let _outside = host.outside();
+    let _one = host.sandbox("one");
+    host.set_sysctl("net/ipv4/ip_forward", "1");
+    let (files, state) = (list_files(&host, "/opt /usr/local"), host.snapshot());
+
+    // The second installation must not take the plugins of the first for those of another project.
+    for _ in 0..2 {
+        let _ = host.start("sh", &["-c", &format!("umask 077 && {CNM} install")]).finish().expect_success();
+    }
+    assert_eq!(host.list_folder("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
+    assert_eq!(host.run("find /opt /usr/local -not -perm -444"), "", "all users can read the files");
+    for file in ["bash-completion/completions/cnm", "zsh/site-functions/_cnm", "man/man1/cnm-network-create.1"] {
+        assert!(host.read_file(&format!("/usr/local/share/{file}")).is_some_and(|text| text.contains("cnm")), "{file}");
+    }
+
+    let cnm = |line: &str| host.run(&format!("/usr/local/bin/cnm {line}"));
+    let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+    cnm("network create web");
+    for network in ["web", "bridge"] {
+        cnm(&format!("connect {network} one --cap {ports}"));
+        let installed = list_files(&host, "/opt /usr/local");
+        let refused = host.try_run("/usr/local/bin/cnm uninstall");
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(
+            refused.error_text().contains(&format!("connected: one (eth0) in {network}")),
+            "{}",
+            refused.error_text()
+        );
+        assert_eq!(list_files(&host, "/opt /usr/local"), installed);
+        cnm(&format!("check {network} one"));
+        cnm(&format!("disconnect {network} one"));
+    }
+    // What `overlay-agent` leaves after an encrypted network. Not every kernel has WireGuard.
+    host.run("ip link add cnmwg type bridge");
+    for rule in ["1027 iif cnmwg lookup local", "1028 iif cnmwg to fd63:6e6d::/64", "1029 to fd63:6e6d::/64 prohibit"] {
+        host.run(&format!("ip -6 rule add protocol kernel priority {rule}"));
+    }
+
+    let uninstalled: Value = serde_json::from_str(&cnm("uninstall --json")).unwrap();
+    let restored = ["/opt/cni/bin/bridge", "/opt/cni/bin/portmap"];
+    assert_eq!(uninstalled, json!({"networks": ["web"], "leftCluster": false, "restored": restored}));
+    assert_eq!(list_files(&host, "/opt /usr/local"), files);
+    assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "other bridge");
+    // The sandbox keeps the sysctls and the loopback interface of its networks.
+    eventually("the host is as before", || {
+        state.clone().without(&["one "]).compare(&host.snapshot().without(&["one "]))
+    });
+}
+
+#[test]
+fn uninstall_keeps_what_others_have_written() {
+    let host = host_with_other_plugins();
+    let _one = host.sandbox("one");
+    host.run(&format!("{CNM} install"));
+    host.run("/usr/local/bin/cnm connect bridge one");
+    host.run("/usr/local/bin/cnm disconnect bridge one");
+    host.run("nft add chain inet cnm admin");
+    host.run("nft add rule inet cnm admin ip saddr 192.0.2.1 drop");
+    host.run("iptables -A CNI-ADMIN -s 192.0.2.1 -j DROP");
+    let conflist = json!({"cniVersion": "1.0.0", "name": "mine", "plugins": [{"type": "bridge"}]}).to_string();
+    host.write_file("/etc/cni/net.d/10-mine.conflist", &conflist);
+    // Another installer replaces a plugin.
+    host.run("rm /opt/cni/bin/bridge");
+    host.write_file("/opt/cni/bin/bridge", "newer bridge");
+
+    let uninstalled = host.try_run("/usr/local/bin/cnm uninstall");
+    let _ = uninstalled.expect_success();
+    assert!(uninstalled.error_text().contains("table inet cnm is kept"), "{}", uninstalled.error_text());
+    assert!(host.run("nft list chain inet cnm admin").contains("192.0.2.1"));
+    assert!(host.run("iptables -S CNI-ADMIN").contains("192.0.2.1"));
+    assert_eq!(host.read_file("/etc/cni/net.d/10-mine.conflist"), Some(conflist));
+    assert_eq!(host.list_folder("/opt/cni/bin"), ["bridge", "calico", "portmap"]);
+    assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "newer bridge");
+}
+
+#[test]
+fn uninstall_refuses_while_podman_has_a_network_with_a_driver_of_cnm() {
+    let host = host_with_other_plugins();
+    host.run(&format!("{CNM} install"));
+    let network = json!({"name": "shop", "id": "1".repeat(64), "driver": "cnm-bridge", "network_interface": "shop0",
+        "subnets": [{"subnet": "10.89.0.0/24", "gateway": "10.89.0.1"}], "ipv6_enabled": false, "internal": false,
+        "dns_enabled": false});
+    host.write_file("/etc/containers/networks/shop.json", network.to_string());
+    let error = host.try_run("/usr/local/bin/cnm uninstall").error_text();
+    assert!(error.contains("podman network rm shop"), "{error}");
+    host.run("test -e /usr/local/libexec/netavark/cnm-bridge");
+}
+
+#[test]
+fn with_root_only_files_are_installed_and_removed() {
+    let host = host_with_other_plugins();
+    let _one = host.sandbox("one");
+    host.write_file("/run/stage/cni/vlan", "other vlan");
+    let before = list_files(&host, "/run/stage /opt /usr/local");
+    host.run(&format!("{CNM} install /cni --bin-dir /usr/bin --root /run/stage"));
+    assert!(!host.read_file("/run/stage/usr/share/cnm/installed.json").unwrap().contains("stage"));
+    host.run(&format!("env CNI_PATH=/run/stage/cni {CNM} connect bridge one"));
+
+    for line in ["uninstall", "uninstall --root /run/stage"] {
+        let error = host.try_run(&format!("{CNM} {line}")).error_text();
+        assert!(error.contains("recorded no installation") && error.contains("--bin-dir"), "{error}");
+    }
+    host.run(&format!("{CNM} uninstall --bin-dir /usr/bin --root /run/stage"));
+    assert_eq!(list_files(&host, "/run/stage /opt /usr/local"), before);
+    host.cnm("check bridge one");
+    host.cnm("disconnect bridge one");
 }

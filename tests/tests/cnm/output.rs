@@ -182,7 +182,7 @@ fn a_wrong_command_line_exits_with_2_and_names_the_help_text() {
 }
 
 /// The commands that have a help text.
-pub(crate) const COMMANDS: [&str; 18] = [
+pub(crate) const COMMANDS: [&str; 19] = [
     "",
     "network",
     "network create",
@@ -197,6 +197,7 @@ pub(crate) const COMMANDS: [&str; 18] = [
     "ls",
     "inspect",
     "install",
+    "uninstall",
     "sandbox",
     "sandbox create",
     "sandbox rm",

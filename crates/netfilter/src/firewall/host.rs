@@ -37,7 +37,7 @@ const WITHOUT_BRIDGES: [i32; 3] = [2, 95, 97];
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
 /// The administrator's chain of iptables, unless a configuration names another one.
-const ADMIN_CHAIN: &str = "CNI-ADMIN";
+pub(super) const ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 impl HostFirewall {
     /// Opens nothing yet. `is_own_address` is called when connections to published ports are deleted.

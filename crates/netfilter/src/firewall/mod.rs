@@ -5,6 +5,7 @@ mod host;
 mod ingress;
 mod publishing;
 mod refusals;
+mod uninstall;
 mod zones;
 
 pub use host::HostFirewall;

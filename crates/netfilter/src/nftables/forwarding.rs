@@ -19,7 +19,7 @@ pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
 static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
 
 /// The chain for the administrator's rules.
-const ADMIN: &str = "admin";
+pub(crate) const ADMIN: &str = "admin";
 
 pub(super) static BASE: Base = Base {
     table: INET,

@@ -81,6 +81,7 @@ pub(super) fn assert_daemons_are_replaced(old: &Plugins) {
         assert_eq!(installed.error_text(), "");
     });
     assert!(output.contains("3 connections are intact\n"), "{output}");
+    assert!(!output.contains("replaced plugins"), "an earlier version is not kept for `cnm uninstall`: {output}");
     wait_for_agent();
     assert_eq!(
         list_daemons(&host.processes()),

@@ -1,0 +1,31 @@
+//! Deletes the tables and chains that stay after the last container.
+
+use model::KernelError;
+
+use super::host::{ADMIN_CHAIN, HostFirewall};
+use crate::iptables::unused;
+use crate::nftables::definition::{BRIDGE, INET};
+use crate::nftables::forwarding::ADMIN;
+use crate::wire::{Question, Step};
+
+impl HostFirewall {
+    /// Deletes the tables of cnm, and the unused chains of the plugin `firewall` in iptables. No container may be
+    /// connected. Returns `false` if `table inet cnm` is kept, because it has rules of the administrator.
+    ///
+    /// # Errors
+    /// When the kernel or iptables refuses a change.
+    pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
+        unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
+        let Some(nft) = self.nft()? else { return Ok(true) };
+
+        let view = nft.ask(&[Question::Table(INET), Question::Table(BRIDGE), Question::Chain(INET, ADMIN)])?;
+        let has_admin_rules = view.answers[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
+        let mut steps = Vec::new();
+        steps.extend((view.answers[0].exists() && !has_admin_rules).then_some(Step::DeleteTable(INET)));
+        steps.extend(view.answers[1].exists().then_some(Step::DeleteTable(BRIDGE)));
+        if !steps.is_empty() {
+            nft.commit(&steps)?;
+        }
+        Ok(!has_admin_rules)
+    }
+}

@@ -1,0 +1,51 @@
+//! Deletes the chains that all networks share in the table `filter`, when none uses them.
+
+use model::{Family, KernelError};
+
+use crate::forward_accept::{CNI_FORWARD, FORWARD};
+use crate::iptables::change::Change;
+use crate::iptables::cni_forward::FILTER;
+use crate::iptables::nf_tables_variant::nft_table;
+use crate::iptables::programs::Variant;
+use crate::iptables::tables::{Tables, change_all, find_programs};
+use crate::wire::{Nft, Step};
+
+/// Deletes `CNI-FORWARD` and the chain `admin` in both variants, unless they have other rules than the jump from one to
+/// the other. A table of the nf_tables variant in which nothing else is left is deleted, too.
+pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> Result<(), KernelError> {
+    let programs = find_programs(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
+    change_all(nft.as_deref_mut(), &programs, FILTER, |_, tables| plan_deletion(tables, admin))?;
+
+    let Some(nft) = nft else { return Ok(()) };
+    let mut nft_programs = programs.iter().filter(|program| program.variant == Variant::Nft);
+    nft_programs.try_for_each(|program| delete_empty_table(nft, program.family))
+}
+
+fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, KernelError> {
+    let has_admin = tables.has_chain(FILTER, admin)?;
+    if !tables.has_chain(FILTER, CNI_FORWARD)?
+        || !tables.rules(FILTER, CNI_FORWARD, &|rule| rule.jump() != Some(admin))?.is_empty()
+        || (has_admin && !tables.rules(FILTER, admin, &|_| true)?.is_empty())
+    {
+        return Ok(Vec::new());
+    }
+
+    let jumps = tables.jumps(FILTER, &[FORWARD], CNI_FORWARD)?;
+    let mut changes: Vec<Change> = jumps.into_iter().map(|jump| Change::Delete(FILTER, jump)).collect();
+    changes.push(Change::DeleteChain(FILTER, CNI_FORWARD.to_owned()));
+    changes.extend(has_admin.then(|| Change::DeleteChain(FILTER, admin.to_owned())));
+    Ok(changes)
+}
+
+/// Deletes the table `filter` if it has only a chain `FORWARD` that does nothing.
+fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
+    let table = nft_table(family, FILTER);
+    nft.transact(|nft| {
+        let generation = nft.generation()?;
+        let chains = nft.chains(Some(table))?;
+        let is_empty = matches!(&chains[..], [chain] if chain.name == FORWARD && !chain.state.drops)
+            && nft.rules(table, FORWARD)?.is_empty()
+            && nft.sets(table)?.is_empty();
+        Ok((Some(generation), Vec::from_iter(is_empty.then_some(Step::DeleteTable(table)))))
+    })
+}
