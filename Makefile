@@ -15,14 +15,21 @@ OPTIONS ?=
 # Number of endpoints in the longest cases of `make bench`.
 ENDPOINTS ?= 200
 
+# The architectures of `make dist`.
+ARCHS   ?= amd64 arm64
+
+NATIVE  := $(shell scripts/architecture debian $$(uname -m))
 OUT     := $(or $(CARGO_TARGET_DIR),target)
+# `make CNM_ARCH=arm64` builds for another architecture, whose binaries are not put into bin/.
+bin_of   = $(if $(filter-out $(NATIVE),$(1)),$(OUT)/$(1)/bin,bin)
+BIN_OUT := $(call bin_of,$(CNM_ARCH))
 # The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD. overlay-agent and
 # cnm-resolver, which receive packets, are.
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
-	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb install clean help
+	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
 .PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes
 
 ##@ Build
@@ -34,21 +41,21 @@ all: ## build all programs in bin/
 	scripts/cargo-static build --profile small $(LOCKED) -p cnm --no-default-features --features agent --bin cnm --bin cnm-resolver --bin overlay-agent; \
 	others=$$?; wait $$plugins && exit $$others
 	@triple=$$(scripts/static-target) && plugins="$(OUT)/$$triple/release/cnm-plugins" && \
-	scripts/link-plugins "$$plugins" bin $$("$$plugins" --plugins) && \
-	scripts/link-plugins "$(OUT)/$$triple/small/cnm" bin cnm && \
-	scripts/link-plugins "$(OUT)/$$triple/small/cnm-resolver" bin cnm-resolver && \
-	scripts/link-plugins "$(OUT)/$$triple/small/overlay-agent" bin overlay-agent
-	@ls -l bin
+	scripts/link-plugins "$$plugins" $(BIN_OUT) $$($(if $(filter bin,$(BIN_OUT)),"$$plugins",bin/bridge) --plugins) && \
+	scripts/link-plugins "$(OUT)/$$triple/small/cnm" $(BIN_OUT) cnm && \
+	scripts/link-plugins "$(OUT)/$$triple/small/cnm-resolver" $(BIN_OUT) cnm-resolver && \
+	scripts/link-plugins "$(OUT)/$$triple/small/overlay-agent" $(BIN_OUT) overlay-agent
+	@ls -l $(BIN_OUT)
 
 # Only the image has it.
 cnm-kubernetes:
 	@scripts/install-packages build
 	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes --features client
-	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" bin cnm-kubernetes
+	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" $(BIN_OUT) cnm-kubernetes
 
 image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
 	@scripts/install-packages image
-	scripts/image "$(OUT)/cnm-image.tar" "$$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')=bin"
+	scripts/image "$(OUT)/cnm-image.tar" $(NATIVE)=bin
 
 ##@ Try it
 
@@ -83,11 +90,11 @@ test: all ## run the tests, except those that take long (root); installs missing
 	@scripts/install-packages test
 	scripts/test $(LOCKED)
 
-test-all: ## run all tests except test-podman6 and test-reference (root)
+test-all: ## run all tests except test-podman6, test-reference and test-arm64 (root)
 	@scripts/install-packages test-vm
 	@# The root folders are created during the build, because each of the two often uses only one processor.
 	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done) & roots=$$!; \
-	$(MAKE) deb; deb=$$?; wait $$roots && exit $$deb
+	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 	scripts/test --all $(LOCKED)
 	$(MAKE) -o all test-docker28
 	$(MAKE) -o all test-kubernetes
@@ -111,11 +118,16 @@ test-kubernetes: image ## test the pod network under a real kubelet (root)
 	@scripts/install-packages kubernetes
 	tests/kubernetes/run
 
-test-deb: deb ## install the Debian package on Debian 12 and 13, and run the tests with it (root)
+test-deb: ## install the packages and archives on Debian 12 and 13, and run the tests with them (root)
+	$(MAKE) dist ARCHS=$(NATIVE)
 	@scripts/install-packages test
 	scripts/debian-root 12
 	scripts/debian-root 13
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-runtime-tests --test runtimes deb::
+	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-runtime-tests --test runtimes -- deb:: dist::
+
+test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstration with it (root)
+	@scripts/install-packages test-arm64
+	scripts/test-arm64
 
 # CNM_REFERENCE=FOLDER compares with the plugins in this folder instead.
 test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/debian-sid/usr/lib/cni)
@@ -200,13 +212,21 @@ check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, a
 
 deb: all ## create the Debian package in target/debian/
 	@scripts/install-packages deb
-	scripts/deb
+	scripts/dist deb "$(OUT)/debian" $(NATIVE)=bin
+
+dist: all cnm-kubernetes ## create the archives, packages, image and checksums for ARCHS="amd64 arm64" in target/dist/
+	@scripts/install-packages dist
+	for arch in $(filter-out $(NATIVE),$(ARCHS)); do $(MAKE) all cnm-kubernetes CNM_ARCH=$$arch || exit; done
+	scripts/dist all "$(OUT)/dist" $(foreach arch,$(ARCHS),"$(arch)=$(call bin_of,$(arch))")
 
 install: ## install or upgrade the plugins and cnm-resolver in PREFIX=/opt/cni/bin, cnm and overlay-agent in BINDIR=/usr/local/bin, and the drivers of podman and Docker
 	@test -x bin/cnm || { echo "bin/ is not built: run \`make\` first" >&2; exit 1; }
 	bin/cnm install "$(PREFIX)" --bin-dir "$(BINDIR)" --driver-dir "$(NETAVARKDIR)" --unit-dir "$(UNITDIR)" \
 		$(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
-	@echo "For Docker, run: systemctl enable --now cnm-overlay.socket"
+
+uninstall: ## remove cnm from this host, and restore the plugins that it has replaced
+	@test -x bin/cnm || { echo "bin/ is not built: run \`make\` first" >&2; exit 1; }
+	bin/cnm uninstall --bin-dir "$(BINDIR)" $(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
 
 ##@ Other
 

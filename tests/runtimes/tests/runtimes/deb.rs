@@ -1,23 +1,20 @@
-//! The Debian package of `make deb`, installed on Debian 12 and 13.
+//! The Debian package of `make dist`, installed on Debian 12 and 13.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use cnm_runtime_tests::{Machine, Systemd};
 use cnm_tests::daemons::{DaemonUsers, list_daemons};
-use cnm_tests::{Host, Plugins, Root, eventually, target_folder};
+use cnm_tests::{Host, Plugins, Root, eventually};
 use serde_json::Value;
+
+use crate::dist::{VERSION, architecture, read_release_file};
 
 /// Where tests copy the package to.
 const PACKAGE: &str = "/root/cnm.deb";
 
 /// Hosts with Debian 12 and 13, to which the package was copied.
 fn hosts() -> impl Iterator<Item = Host> {
-    let folder = target_folder().join("debian");
-    let files = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let package = files.into_iter().find(|path| path.extension().is_some_and(|name| name == "deb"));
-    let package = package.unwrap_or_else(|| panic!("{} has no package; create it with: make deb", folder.display()));
-    let content = fs::read(package).expect("read the package");
+    let content = read_release_file(&format!("cnm_{VERSION}-1_{}.deb", architecture()));
     [Root::debian_12(), Root::debian_13()].into_iter().map(move |root| {
         let host = Host::with_root(&root);
         host.write_file(PACKAGE, &content);

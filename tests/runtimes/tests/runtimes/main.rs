@@ -1,6 +1,6 @@
 //! Tests with container runtimes: containerd, `ctr` and podman, and the calls that nerdctl and CRI-O make, which Debian
 //! 12 does not have. podman 5 runs on Debian 13, whose root folder is created by `scripts/debian-root`.
-//! `make test-podman6` runs the same tests with podman 6. `deb` tests the Debian package.
+//! `make test-podman6` runs the same tests with podman 6. `deb` and `dist` test the files of a release.
 //!
 //! The tests in `own` are about features that the reference plugins do not have. All others also pass with them.
 
@@ -10,6 +10,7 @@ mod containerd;
 mod crio;
 mod ctr;
 mod deb;
+mod dist;
 mod docker;
 mod kubernetes;
 mod nerdctl;

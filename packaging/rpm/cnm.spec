@@ -1,0 +1,62 @@
+# The RPM package, from the files that scripts/dist has put into the directory cnm_tree.
+
+# All builds of a commit give the same bytes.
+%global _buildhost cnm
+%global use_source_date_epoch_as_buildtime 1
+%global clamp_mtime_to_source_date_epoch 1
+%global source_date_epoch_from_changelog 0
+%global _binary_payload w6.gzdio
+# The binaries are static and stripped, and may be for another architecture.
+%global __os_install_post %{nil}
+%global debug_package %{nil}
+%global _build_id_links none
+
+Name: cnm
+Version: %{cnm_version}
+Release: 1
+Summary: Manages container networks like docker network
+License: MIT OR Apache-2.0
+AutoReqProv: no
+# RPM cannot divert the files of other packages.
+Provides: containernetworking-plugins
+Conflicts: containernetworking-plugins
+Conflicts: podman-plugins
+
+%description
+Bridge, macvlan, ipvlan and overlay networks for podman, Docker, containerd,
+Kubernetes and nerdctl: CNI plugins, network drivers for podman 5 and Docker,
+the command cnm with the commands of `docker network`, and overlay-agent,
+which connects the networks of several hosts.
+
+%install
+cp -a "%{cnm_tree}/." "%{buildroot}"
+
+%post
+if test "$1" -gt 1; then
+    /usr/bin/cnm upgrade || :
+elif command -v systemctl >/dev/null; then
+    # overlay-agent needs a configuration, so `cnm cluster` enables it.
+    systemctl --quiet enable cnm-overlay.socket cnm-repair.service || :
+    test ! -d /run/systemd/system || systemctl start cnm-overlay.socket cnm-repair.service || :
+fi
+
+%preun
+if test "$1" = 0 && command -v systemctl >/dev/null; then
+    test ! -d /run/systemd/system || systemctl stop cnm-repair.service overlay-agent.service cnm-overlay.socket || :
+    systemctl --quiet disable cnm-repair.service overlay-agent.service cnm-overlay.socket || :
+fi
+
+%postun
+test ! -d /run/systemd/system || systemctl daemon-reload || :
+
+%files
+%defattr(-,root,root,-)
+/usr/bin/*
+/usr/lib/systemd/system/*
+/usr/libexec/cni
+/usr/libexec/netavark
+/usr/share/bash-completion
+/usr/share/fish
+/usr/share/zsh
+%doc /usr/share/doc/cnm
+%doc /usr/share/man/man1/*
