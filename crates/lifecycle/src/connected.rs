@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use cni::{Code, Error};
-use model::{Kernel, Link, Netns, Owner, SearchResult, network_group};
+use model::{Kernel, Link, LinkKind, Netns, Owner, SearchResult, network_group};
 
 /// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the
 /// alias to which endpoint they belong, from the moment when it has its addresses.
@@ -21,8 +21,9 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
         // The kernel lists no links of a namespace that it is deleting, but still the other ends on the host.
         existing.insert(other.netns_id);
         // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a
-        // container.
+        // container. So does the ifb of `bandwidth`.
         if is_selected(&other.link)
+            && other.link.kind != LinkKind::Ifb
             && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)
         {
             in_sandboxes.push(other.link.clone());
