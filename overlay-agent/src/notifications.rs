@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::libc::ENOBUFS;
+use tokio::time::{Instant, sleep_until};
 
 /// How long to collect notifications after the first one, because an ADD causes several.
 const COLLECT_TIME: Duration = Duration::from_millis(1);
@@ -16,6 +17,8 @@ pub struct Notifications {
     socket: TokioSocket,
     /// Whether a datagram has a notification that matters.
     is_relevant: fn(&[u8]) -> bool,
+    /// Whether a datagram must not wait for further ones.
+    is_urgent: fn(&[u8]) -> bool,
     /// Those that [`Notifications::changed`] has not returned yet.
     received: Received,
 }
@@ -44,7 +47,12 @@ impl Notifications {
         let mut socket = TokioSocket::new(protocol)?;
         socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
         groups.iter().try_for_each(|group| socket.socket_ref().add_membership(*group))?;
-        Ok(Self { socket, is_relevant, received: Received::default() })
+        Ok(Self { socket, is_relevant, is_urgent: |_| false, received: Received::default() })
+    }
+
+    /// Makes [`Notifications::changed`] return some datagrams at once.
+    pub(crate) fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
+        Self { is_urgent, ..self }
     }
 
     /// Waits until something relevant has changed, and a moment for further changes. Can be cancelled.
@@ -55,9 +63,18 @@ impl Notifications {
         while self.received == Received::default() {
             self.receive().await?;
         }
-        let collected = tokio::time::timeout(COLLECT_TIME, async { while self.receive().await.is_ok() {} });
-        // Ignore the result: it is a timeout, or an error that the next call reports.
-        let _ = collected.await;
+
+        let deadline = Instant::now() + COLLECT_TIME;
+        loop {
+            let is_urgent = self.received.datagrams.iter().any(|datagram| (self.is_urgent)(datagram));
+            tokio::select! {
+                biased;
+                () = sleep_until(deadline) => break,
+                // The next call reports an error.
+                received = self.receive() => if received.is_err() { break },
+                () = std::future::ready(()), if is_urgent => break,
+            }
+        }
         Ok(self.take())
     }
 

@@ -77,10 +77,13 @@ impl GatewayRedirection {
             let deleted = elements_missing_in(&wanted, &installed).into_iter().map(Step::DeleteElement);
             deleted.chain(elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement)).collect()
         });
-        let mut commit = |steps: &[Step]| steps.chunks(MAX_STEPS).try_for_each(|steps| nft.commit(steps));
+        let commit = |nft: &mut Nft, steps: &[Step]| steps.chunks(MAX_STEPS).try_for_each(|steps| nft.commit(steps));
         // A change fails if another program has deleted the same element.
-        if changes.as_ref().is_none_or(|steps| commit(steps).is_err()) {
-            commit(&replace_table(&chains, &wanted))?;
+        if changes.as_ref().is_none_or(|steps| commit(&mut nft, steps).is_err()) {
+            // A deletion would make the first container of the host wait for a grace period.
+            let exists = nft.ask(&[Question::Table(TABLE)])?.answers[0].exists();
+            let deletion = delete_table().into_iter().filter(|_| exists);
+            commit(&mut nft, &deletion.chain(create_table(&chains, &wanted)).collect::<Vec<_>>())?;
         }
         self.installed = Some(wanted);
 
@@ -147,10 +150,9 @@ fn delete_table() -> [Step; 2] {
     [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
 }
 
-/// The steps that create the table, instead of whatever exists of it.
-fn replace_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
-    let mut steps = Vec::from(delete_table());
-    steps.push(Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver"));
+/// The steps that create the table.
+fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
+    let mut steps = vec![Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver")];
     steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
     steps.extend(chains.iter().flat_map(Chain::create));
     steps.extend(elements_missing_in(&GatewayClients::new(), clients).into_iter().map(Step::AddElement));

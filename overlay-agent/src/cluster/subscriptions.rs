@@ -97,7 +97,7 @@ impl Subscriptions {
         });
     }
 
-    /// Replaces the networks and endpoints of this host. Returns whether a container has got its addresses.
+    /// Replaces the networks and endpoints of this host. Returns whether a container has got an address.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
@@ -112,9 +112,12 @@ impl Subscriptions {
                 let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
                 !(had_addresses || endpoint.addresses.is_empty() || endpoint.is_gateway())
             });
-            let connected = connected.count();
-            has_new_addresses |= connected > 0;
-            network.admitted.drain(..connected.min(network.admitted.len()));
+            let connected = connected.count().min(network.admitted.len());
+            network.admitted.drain(..connected);
+
+            has_new_addresses |= local.endpoints.iter().any(|(mac, endpoint)| {
+                endpoint.addresses.len() > network.local.endpoints.get(mac).map_or(0, |old| old.addresses.len())
+            });
             network.local.clone_from(local);
             network.is_visitor = false;
         }

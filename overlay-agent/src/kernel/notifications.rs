@@ -22,7 +22,7 @@ const NTF_EXT_LEARNED: u32 = 0x10;
 /// If no netlink socket can be opened.
 pub fn watch_overlays() -> io::Result<Notifications> {
     let groups = [RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR];
-    let notifications = Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)?;
+    let notifications = Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)?.with_urgent(has_new_address);
     let mut filter = without_remote_entries();
     setsockopt(&notifications, AttachFilter, &sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() })?;
     Ok(notifications)
@@ -57,5 +57,13 @@ fn is_relevant(datagram: &[u8]) -> bool {
         let is_forwarding = payload.first().copied().map(i32::from) == Some(AF_BRIDGE);
         let is_permanent = payload.get(8..).map_or(0, read_u16) & NUD_PERMANENT != 0;
         !is_entry || is_forwarding || is_permanent || kind == RTM_DELNEIGH
+    })
+}
+
+/// Whether a relevant datagram has the neighbour entry of a new container, which the other hosts must know before its
+/// first packet.
+fn has_new_address(datagram: &[u8]) -> bool {
+    messages(datagram).any(|Message { kind, payload, .. }| {
+        kind == RTM_NEWNEIGH && payload.first().copied().map(i32::from) != Some(AF_BRIDGE)
     })
 }

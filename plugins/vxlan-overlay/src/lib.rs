@@ -69,10 +69,8 @@ Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not sup
   ipam.hostPrefix  with host-local: prefix length of the host subnet from which each host assigns. With overlay-agent, each
                    host claims a free one; otherwise the last bits of its address select it. Default with a control plane:
                    24 for a /16 subnet; otherwise no host subnets
-  ingress          true: ports that containers publish answer on every host that takes part in the network. The entry of
-                   portmap needs this key, too
-  podNetwork       true for the pods of Kubernetes: the network stays without containers, its frames pass the firewall
-                   rules of the host, and ADD fails while overlay-agent does not answer
+  ingress          true, also in the entry of portmap: published ports answer on every host of the network
+  podNetwork       true for Kubernetes: the network stays without pods, needs overlay-agent, and passes the host's firewall
   mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)
 With isGateway, each host is the gateway of its containers, with the first address of its host subnet. The bridge and
 the VXLAN device are deleted with the last container.";

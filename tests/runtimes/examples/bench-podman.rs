@@ -29,7 +29,11 @@ fn main() {
         "the network's share of podman run --rm -p", "podman's bridge", "cnm-bridge", "ratio"
     );
     report("the only container", &candidates);
-    let _others = candidates.each_ref().map(|Candidate { podman, options }| podman.run_container("other", options));
+    for Candidate { podman, options } in &candidates {
+        let group = podman.control_group();
+        podman
+            .command(&format!("run --detach --cgroup-parent={group} --name other {options} local/busybox sleep 1000"));
+    }
     report("beside another one", &candidates);
     for Candidate { podman, .. } in &candidates {
         podman.remove_container("other");
