@@ -2,7 +2,7 @@
 //!
 //! After a link or a firewall rule is gone, the kernel waits 10 to 30 ms until it frees the memory. It does so in the
 //! system call that deletes the link, and when a netfilter socket is closed. Both functions here return `None` if they
-//! cannot leave that to somebody else. Then the caller waits.
+//! cannot delegate the wait. Then the caller waits.
 
 use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -78,7 +78,7 @@ pub struct ParkedSocket {
 }
 
 impl ParkedSocket {
-    /// Parks a socket. Close the socket before the result is dropped: whoever closes the last reference waits.
+    /// Parks a socket. Close the socket before the result is dropped: closing the last reference is what waits.
     #[must_use]
     pub fn new(socket: BorrowedFd<'_>) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {

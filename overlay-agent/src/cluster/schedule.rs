@@ -14,7 +14,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two messages with changes of this host.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// The same if a container has a new address. Its first packets get no answer until the other hosts know it.
+/// The shortest time before a message with a new address. Packets from it get no answer until the other hosts know it.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
 /// How long other changes of a container wait for the next plugins, so that names and ports are one change.
 pub(super) const CHAIN_TIME: Duration = Duration::from_millis(20);
