@@ -118,8 +118,8 @@ fn main() -> Result<()> {
     if wanted(two_hosts::CASE) {
         print!("{}", two_hosts::run(&options.paths).context(two_hosts::CASE)?);
     }
-    if let Some(directory) = options.paths.ours.as_ref().filter(|_| wanted(commands::CASE)) {
-        print!("{}", commands::run(directory).context(commands::CASE)?);
+    if let Some(directory) = &options.paths.ours {
+        print!("{}", commands::run(directory, wanted).context(commands::CASE)?);
     }
     if wanted("counts") {
         results.counts = counts::count_all(&options.paths)?;

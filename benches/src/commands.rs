@@ -19,10 +19,11 @@ const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];
 ///
 /// # Errors
 /// If a command fails.
-pub fn run(directory: &Path) -> Result<String> {
+pub fn run(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<String> {
+    let name = |containers: usize| format!("{CASE}, {containers} in each network");
     let mut table = String::new();
-    for [(few, containers), large] in HOSTS {
-        writeln!(table, "\n{CASE}: {few} and {} networks with {containers} containers each", large.0)?;
+    for [(few, containers), large] in HOSTS.into_iter().filter(|[(_, containers), _]| is_wanted(&name(*containers))) {
+        writeln!(table, "\n{}: {few} and {} networks", name(containers), large.0)?;
         let (small, large) = (measure(directory, (few, containers))?, measure(directory, large)?);
         for ((command, small), large) in COMMANDS.iter().zip(small).zip(large) {
             let (small, large) = (small.as_secs_f64(), large.as_secs_f64());

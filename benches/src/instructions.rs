@@ -25,7 +25,7 @@ pub fn count(invocation: &Invocation) -> Result<Counted> {
     if !Path::new("/usr/bin/valgrind").is_file() {
         return plain(invocation, "no counter for us in this processor (virtual machine?), and no valgrind");
     }
-    if name.starts_with("/usr/lib/cni") {
+    if name.contains("/usr/lib/cni/") {
         return plain(invocation, "no counter for us in this processor, and valgrind cannot run the Go runtime");
     }
     let arguments = ["--tool=callgrind", "--callgrind-out-file=/dev/null"];
