@@ -73,8 +73,11 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // After the server has ended, the next call of `set_remote` removes its lines.
-        if upgrade::is_aardvark_running(self)? { upgrade::copy_remote_for_aardvark(self, network) } else { Ok(()) }
+        // The copy stays after aardvark-dns has ended, and must not keep a removed container.
+        if !old.is_empty() || upgrade::is_aardvark_running(self)? {
+            upgrade::copy_remote_for_aardvark(self, network)?;
+        }
+        Ok(())
     }
 
     /// Removes the containers on other hosts from all networks except these.

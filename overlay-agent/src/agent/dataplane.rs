@@ -96,10 +96,18 @@ impl Dataplane {
         Ok(())
     }
 
+    /// Call it before each write. Otherwise, the entries of a host that then leaves would count as those of a previous
+    /// process, and stay.
+    fn note_complete_hosts(&mut self, cluster: &Cluster) {
+        if self.kernel.is_starting() {
+            self.kernel.add_complete_hosts(cluster.complete_hosts());
+        }
+    }
+
     /// Compares the kernel and the names with the containers of the other hosts. Returns the networks of this host.
     fn write_all_remote(&mut self, cluster: &mut Cluster) -> Result<LocalNetworks, KernelError> {
         cluster.take_changes();
-        self.kernel.add_complete_hosts(cluster.complete_hosts());
+        self.note_complete_hosts(cluster);
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 
@@ -112,6 +120,7 @@ impl Dataplane {
     /// Writes changed containers of other hosts. With thousands of containers, a full update takes a hundred times as
     /// long.
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
+        self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
         let named = names::change_remote(&self.local, changes, cluster.remote(), &self.round_trips);
         failures.extend(named.err().map(|error| error.to_string()));

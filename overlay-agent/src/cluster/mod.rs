@@ -363,7 +363,10 @@ impl Cluster {
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let hosts = self.members.others().filter(|_| self.subscriptions.is_published);
         let complete = hosts.filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        complete.flat_map(|host| host.networks.values().map(|network| network.vtep)).collect()
+        // A host that has left its last network lists no tunnel address. As a rule, it was that of its agent.
+        complete
+            .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
+            .collect()
     }
 
     /// Whether the containers of all hosts are known, as far as they have answered after the start of this agent.

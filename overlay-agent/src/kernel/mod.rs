@@ -118,7 +118,13 @@ impl OverlayTables {
     /// `vtep` is the host's tunnel address.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
-        Instant::now() < self.stale_until && !self.complete_hosts.contains(&vtep)
+        self.is_starting() && !self.complete_hosts.contains(&vtep)
+    }
+
+    /// Whether entries of a previous process may still be kept.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        Instant::now() < self.stale_until
     }
 
     /// Reads the networks of this host, and makes the entries for other hosts equal to `remote`.
@@ -131,7 +137,7 @@ impl OverlayTables {
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign = self.firewall.overlays_of_other_control_planes()?;
         let mut tables = self.read_all()?;
-        let is_starting = Instant::now() < self.stale_until;
+        let is_starting = self.is_starting();
 
         let mut changes = Vec::new();
         for overlay in tables.overlays().into_iter().filter(|overlay| !self.foreign.contains(&overlay.vxlan.vni)) {

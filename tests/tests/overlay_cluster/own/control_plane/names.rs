@@ -99,6 +99,18 @@ fn names_stay_while_an_agent_is_killed_and_started_again() {
     hosts.detach(2, two);
 }
 
+#[test]
+fn names_of_a_host_that_has_left_the_network_during_a_restart_are_removed() {
+    let mut hosts = Hosts::new();
+    let (one, two) = (hosts.attach(1, "one", "web"), hosts.attach(2, "two", "db"));
+    hosts.assert_resolves(1, &one.sandbox, "two", &[two.ip]);
+    hosts.fabric.plane.kill(hosts.fabric.cluster.host(1));
+    hosts.detach(2, two);
+    hosts.fabric.plane.restart(hosts.fabric.cluster.host(1));
+    hosts.assert_resolves(1, &one.sandbox, "two.dns.podman", &[]);
+    hosts.detach(1, one);
+}
+
 /// Its server, aardvark-dns, only reads the files of the networks, and only when it is told.
 #[test]
 fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
