@@ -92,7 +92,7 @@ test: all ## run the tests, except those that take long (root); installs missing
 
 test-all: ## run all tests except test-podman6, test-reference and test-arm64 (root)
 	@scripts/install-packages test-vm
-	@# The root folders are created during the build, because each of the two often uses only one processor.
+	@# The root file systems are created during the build, because each of the two often uses only one processor.
 	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done) & roots=$$!; \
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 	scripts/test --all $(LOCKED)
@@ -125,11 +125,11 @@ test-deb: ## install the packages and archives on Debian 12 and 13, and run the 
 	scripts/debian-root 13
 	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-runtime-tests --test runtimes -- deb:: dist::
 
-test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstration with it (root)
+test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstrations with it (root)
 	@scripts/install-packages test-arm64
 	scripts/test-arm64
 
-# CNM_REFERENCE=FOLDER compares with the plugins in this folder instead.
+# CNM_REFERENCE=DIRECTORY compares with the plugins in this directory instead.
 test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/debian-sid/usr/lib/cni)
 test-reference: all ## compare the plugins with the newest reference plugins, which are in Debian sid (root)
 	@scripts/install-packages test

@@ -104,7 +104,7 @@ impl Host {
         Ok(())
     }
 
-    /// Runs a shell script on the host. `NETCONFPATH` is a folder of the host.
+    /// Runs a shell script on the host. `NETCONFPATH` is a directory of the host.
     ///
     /// # Errors
     /// If one of its commands fails.

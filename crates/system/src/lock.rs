@@ -26,7 +26,7 @@ const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
 /// The files of all locks.
 pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_LOCK];
-/// The folder of the files if `/run` is read-only.
+/// The directory of the files if `/run` is read-only.
 const OTHER_FOLDER: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
 /// error that names the holder.

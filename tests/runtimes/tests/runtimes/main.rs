@@ -1,5 +1,5 @@
 //! Tests with container runtimes: containerd, `ctr` and podman, and the calls that nerdctl and CRI-O make, which Debian
-//! 12 does not have. podman 5 runs on Debian 13, whose root folder is created by `scripts/debian-root`.
+//! 12 does not have. podman 5 runs on Debian 13, whose root file system is created by `scripts/debian-root`.
 //! `make test-podman6` runs the same tests with podman 6. `deb` and `dist` test the files of a release.
 //!
 //! The tests in `own` are about features that the reference plugins do not have. All others also pass with them.
