@@ -12,6 +12,14 @@ fn two_containers(host: &TestHost) -> [Sandbox; 2] {
     [connect(host, "one", 8080), connect(host, "two", 8081)]
 }
 
+/// Waits until the watcher has repaired both containers.
+fn wait_until_intact(host: &TestHost) {
+    eventually("all is intact", || {
+        let text = host.run_cnm("repair -n").text();
+        if text.starts_with("2 connections are intact") { Ok(()) } else { Err(text) }
+    });
+}
+
 #[test]
 fn what_other_programs_delete_comes_back_and_is_logged() {
     let host = TestHost::new();
@@ -95,9 +103,7 @@ fn a_failure_is_logged_once_and_tried_again() {
 
     host.run("ip link set web0 name not-web0");
     watcher.wait_for("repaired ");
-    eventually("all is intact", || {
-        Some(host.cnm("repair -n")).filter(|text| text.starts_with('2')).ok_or_else(String::new)
-    });
+    wait_until_intact(&host);
     assert_works("after the failure", &host, &outside, &containers);
     // A round during which the host changes can fail for another reason, which is logged as well.
     let log = watcher.log();
@@ -127,8 +133,9 @@ mod others {
         let _servers = containers.each_ref().map(|container| container.echo_on(80));
         let watcher = Watcher::start(&host, "/run/conf");
         host.run("firewall-cmd --reload");
-        let line = watcher.wait_for("repaired ");
-        assert!(line.contains("in web after firewalld"), "{line}");
+        watcher.wait_for("in web after firewalld");
+        // A slow reload deletes again what was repaired during it.
+        wait_until_intact(&host);
         assert_works("after the reload", &host, &outside, &containers);
 
         host.run("firewall-cmd --panic-on");
