@@ -65,7 +65,11 @@ impl Neighbour for Dnsmasq {
     fn start(stage: &Stage<'_>) -> Self {
         let arguments = ["--keep-in-foreground", "--no-resolv", "--user=root", "--address=/host.example/192.0.2.53"];
         let server = stage.host.start("dnsmasq", &arguments);
-        eventually("dnsmasq answers", || stage.host.resolve(IpAddr::from([127, 0, 0, 1]), "host.example"));
+        // On a new link, the first query by IPv6 can time out.
+        for address in UPLINK {
+            let address = address.parse().expect("an address");
+            eventually("dnsmasq answers", || stage.outside.resolve(address, "host.example"));
+        }
         Self { _server: server }
     }
 
