@@ -73,7 +73,7 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // The copy stays after aardvark-dns has ended, and must not keep a removed container.
+        // The copy for aardvark-dns stays after that has ended, and must not keep a removed container.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

@@ -96,8 +96,8 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Call it before each write. Otherwise, the entries of a host that then leaves would count as those of a previous
-    /// process, and stay.
+    /// Records the hosts whose containers are all known. Call it before each write: otherwise, the entries of a host
+    /// that then leaves would count as those of a previous process, and stay.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
