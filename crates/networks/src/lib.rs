@@ -16,6 +16,7 @@ pub mod defaults;
 mod dhcp_lease;
 pub mod endpoint_options;
 pub mod error;
+mod follow_podman;
 mod gateway_order;
 pub mod health;
 mod host_addresses;

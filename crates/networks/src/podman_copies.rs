@@ -1,7 +1,5 @@
-//! Copies of podman's overlays. podman does not report its drivers when it removes a network, so `cnm repair` finds
-//! that out by them.
-//!
-//! systemd runs it whenever podman's directory of networks changes (`cnm-ingress.path`).
+//! Copies of podman's overlays. podman does not notify its drivers when it removes a network, so
+//! `follow_podman` compares the networks with these.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,15 +47,20 @@ pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<Net
     files.filter(|_| !is_rootless_podman()).filter_map(read).filter(|copy| !is_current(copy)).collect()
 }
 
+/// Whether the copy of a network exists and is up to date.
+pub(crate) fn is_saved(network: &NetworkConfig) -> bool {
+    fs::read(path(&network.name)).is_ok_and(|bytes| bytes == network.bytes)
+}
+
 /// Saves a copy of a network, unless it is there.
 ///
 /// # Errors
 /// If the file cannot be written.
 pub fn save(network: &NetworkConfig) -> Result<(), Error> {
-    let path = path(&network.name);
-    if fs::read(&path).is_ok_and(|bytes| bytes == network.bytes) {
+    if is_saved(network) {
         return Ok(());
     }
+    let path = path(&network.name);
     // The caller has the lock of the configurations. The temporary file must not look like a copy.
     let temporary = Path::new(DIRECTORY).with_extension("new");
     file::replace(&path, &temporary, &network.bytes, Access::Public, Durability::Synced)

@@ -17,8 +17,7 @@ use crate::concurrent_del::undo_for_disconnected;
 use crate::endpoint_options::saved_options;
 use crate::gateway_order::GatewayOrder;
 use crate::privileges::quote;
-use crate::remove::remove_network;
-use crate::{dhcp_lease, ingress, podman_copies};
+use crate::{dhcp_lease, follow_podman, ingress, podman_copies};
 
 /// What was found and done for one attachment.
 pub enum Outcome {
@@ -121,28 +120,15 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     let is_selected = |network: &NetworkConfig| name.is_none_or(|name| network.name == name);
     loop {
         let overlays = podman_copies::overlays(runtime)?;
-        follow_podman(runtime, &overlays)?;
+        for error in follow_podman::follow(runtime)?.kept {
+            eprintln!("warning: {error}");
+        }
         ingress::join_all(runtime, is_selected)?;
         // systemd does not start the command again for a change that is made while it runs.
         if podman_copies::overlays(runtime)? == overlays {
             return Ok(());
         }
     }
-}
-
-/// Removes what is left of the overlays that podman has removed, and saves copies of the others.
-fn follow_podman(runtime: &Runtime, overlays: &[NetworkConfig]) -> Result<(), Error> {
-    let outdated = podman_copies::outdated(runtime, overlays);
-    if overlays.is_empty() && outdated.is_empty() {
-        return Ok(());
-    }
-    let _lock = runtime.lock_configurations()?;
-    for copy in outdated {
-        if let Err(error) = remove_network(runtime, &copy, false) {
-            eprintln!("warning: podman has removed the network {}, but: {error}", copy.name);
-        }
-    }
-    overlays.iter().try_for_each(podman_copies::save)
 }
 
 /// Repairs one of `all` attachments of the host. Returns it as it is saved now, or `None` if it was disconnected.

@@ -2,6 +2,7 @@
 
 use cnm_tests::{Firewalld, Sandbox, Watcher, eventually};
 use nix::sys::signal::Signal;
+use serde_json::json;
 
 use crate::repair::{NEW_FIREWALL, assert_works, connect};
 use crate::test_host::TestHost;
@@ -142,4 +143,33 @@ mod others {
         host.cnm("repair");
         containers[0].assert_cannot_reach("198.51.100.2");
     }
+}
+
+#[test]
+fn the_host_joins_and_leaves_the_overlays_of_podman() {
+    const FILE: &str = "/etc/containers/networks/shop.json";
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let watcher = Watcher::start(&host, "/run/conf");
+    let wait_for_link = |exists: bool| {
+        eventually("the host follows podman", || match host.try_run("ip link show vx96").status.success() {
+            found if found == exists => Ok(()),
+            _ => Err(format!("{:#?}", watcher.log())),
+        });
+    };
+    let network = json!({"name": "shop", "id": "1".repeat(64), "driver": "overlay", "network_interface": "shop0",
+        "subnets": [{"subnet": "10.96.0.0/16"}], "options": {"ingress": "true", "vni": "96"}, "ipv6_enabled": false,
+        "internal": false, "dns_enabled": false});
+    host.write_file("/etc/containers/shop.json", network.to_string());
+    host.run(&format!("install -D /etc/containers/shop.json {FILE}"));
+    wait_for_link(true);
+
+    // podman does not know this container, so it removes the network under it.
+    host.cnm("sandbox create one");
+    host.cnm("connect shop one");
+    host.run(&format!("rm {FILE}"));
+    watcher.wait_for("trying again: podman has removed the network shop, but: network shop is used by one");
+    host.run("ip link show vx96");
+    host.cnm("disconnect shop one");
+    wait_for_link(false);
 }

@@ -38,11 +38,18 @@ pub(super) struct Suspicion {
     degraded: BTreeSet<u32>,
     /// Whether a link came up or got an address, so that a failed repair may succeed.
     pub(super) has_improved: bool,
+    /// Whether podman has created or removed a network.
+    pub(super) has_podman_changed: bool,
     /// What has happened, for the log.
     pub(super) causes: BTreeSet<String>,
 }
 
 impl Suspicion {
+    /// Whether nothing is to be checked.
+    pub(super) fn is_empty(&self) -> bool {
+        self.extent == Extent::None && self.links.is_empty() && !self.has_podman_changed
+    }
+
     /// Adds a reason to check containers of all networks.
     pub(super) fn raise(&mut self, extent: Extent, cause: impl Into<String>) {
         self.extent = self.extent.max(extent);

@@ -20,6 +20,8 @@ pub(super) enum Subject {
     Endpoint { network: String, container_id: String, ifname: String },
     /// A network with `ingress` in which this host has no container.
     Ingress { network: String },
+    /// The overlays that podman has created or removed.
+    PodmanNetworks,
 }
 
 impl Subject {

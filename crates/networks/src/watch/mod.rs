@@ -17,6 +17,7 @@ use libcni::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::log;
 
+use crate::store::podman;
 use daemons::Daemons;
 use events::{Extent, Monitors, Suspicion};
 use failures::Failures;
@@ -48,10 +49,16 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut suspicion = Suspicion::default();
     let mut failures = Failures::default();
     let mut daemons = Daemons::new();
+    let mut podman_changes = podman::last_changes();
     loop {
         let timeout = schedule.next_round(&failures).saturating_duration_since(Instant::now());
         let has_event = monitors.wait(timeout.min(UPGRADE_INTERVAL), &mut suspicion).map_err(failed)?;
         if daemons.check(&mut suspicion) || has_event {
+            schedule.note_event();
+        }
+        let changes = podman::last_changes();
+        if changes != podman_changes {
+            (podman_changes, suspicion.has_podman_changed) = (changes, true);
             schedule.note_event();
         }
         if let Ok(binary) = upgrades.try_recv() {
@@ -68,7 +75,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
             failures.hurry();
         }
         let has_retry = failures.next_retry().is_some_and(|time| time <= Instant::now());
-        if suspicion.extent == Extent::None && suspicion.links.is_empty() && !has_retry {
+        if suspicion.is_empty() && !has_retry {
             continue;
         }
 

@@ -11,8 +11,8 @@ use system::log;
 
 use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
 use super::failures::{Failures, Subject};
-use crate::ingress;
 use crate::repair::{Outcome, repair_attachments};
+use crate::{follow_podman, ingress};
 
 /// How many names of networks a line of the log has.
 const NAMES_IN_LOG: usize = 5;
@@ -47,7 +47,7 @@ impl Round<'_> {
                 && attachment.netns_state() == NetnsState::Exists
         });
         let subjects: BTreeSet<Subject> = attachments.iter().map(Subject::of).collect();
-        self.failures.retain(|subject| matches!(subject, Subject::Ingress { .. }) || subjects.contains(subject));
+        self.failures.retain(|subject| !matches!(subject, Subject::Endpoint { .. }) || subjects.contains(subject));
 
         let samples = if self.suspicion.extent == Extent::Sample { samples(&attachments) } else { BTreeSet::new() };
         let mut selected = Vec::new();
@@ -65,7 +65,8 @@ impl Round<'_> {
         rest.retain(|attachment| !samples.is_empty() && damaged.contains(&attachment.network));
         repaired.extend(self.repair(&rest));
 
-        let joined = self.join_ingress_networks();
+        let created = self.follow_podman();
+        let joined = self.join_ingress_networks(&created);
         self.log(&repaired);
         joined.map(|()| !repaired.is_empty())
     }
@@ -103,20 +104,44 @@ impl Round<'_> {
         repaired
     }
 
+    /// Follows podman's changes of its overlays, and returns the names of the new ones.
+    fn follow_podman(&mut self) -> Vec<String> {
+        let is_due = self.suspicion.has_podman_changed
+            || self.suspicion.extent != Extent::None
+            || self.failures.is_due(&Subject::PodmanNetworks);
+        if self.network.is_some() || !is_due {
+            return Vec::new();
+        }
+
+        let (created, errors) = match follow_podman::follow(&self.runtime) {
+            Ok(followed) => (followed.created, followed.kept),
+            Err(error) => (Vec::new(), vec![error]),
+        };
+        if errors.is_empty() {
+            self.failures.remove(&Subject::PodmanNetworks);
+        } else {
+            let errors: Vec<String> = errors.iter().map(one_line).collect();
+            let message = format!("cannot follow podman's networks, trying again: {}", errors.join("; "));
+            self.failures.add(Subject::PodmanNetworks, message);
+        }
+        created
+    }
+
     /// Restores the networks in which this host only publishes the ports of other hosts. That connects a sandbox, so it
-    /// is not done without a cause.
-    fn join_ingress_networks(&mut self) -> Result<(), Error> {
+    /// is not done without a cause, except for those that podman has just `created`.
+    fn join_ingress_networks(&mut self, created: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|subject| match subject {
             Subject::Ingress { network } => networks.iter().any(|other| other.name == *network),
-            Subject::Endpoint { .. } => true,
+            Subject::Endpoint { .. } | Subject::PodmanNetworks => true,
         });
 
         let Suspicion { causes, links, .. } = &self.suspicion;
         for network in networks {
             let (name, subject) = (&network.name, Subject::Ingress { network: network.name.clone() });
-            let has_cause =
-                !causes.is_empty() || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
+            let has_cause = !causes.is_empty()
+                || created.contains(name)
+                || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
             if !self.is_watched(name) || !(has_cause || self.failures.is_due(&subject)) {
                 continue;
             }

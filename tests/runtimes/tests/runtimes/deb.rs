@@ -237,22 +237,42 @@ fn systemd_runs_overlay_agent() {
             text => Err(text),
         });
         if has_podman {
-            let wait_for_link = |exists: bool| {
-                eventually("the host follows podman", || match systemd.try_run("ip link show vx96").status.success() {
-                    found if found == exists => Ok(()),
-                    _ => Err(systemd.try_run("systemctl status cnm-ingress.path cnm-ingress.service").text()),
-                });
-            };
-            let podman = "podman --storage-driver vfs network";
-            systemd.run(&format!("{podman} create -d overlay -o ingress -o vni=96 --subnet 10.96.0.0/16 pods"));
-            wait_for_link(true);
-            systemd.run(&format!("{podman} rm pods"));
-            wait_for_link(false);
+            assert_follows_podman(&systemd);
         }
         systemd.run("cnm disconnect shop web");
         systemd.run("apt-get purge --yes cnm");
         assert!(!systemd.try_run("systemctl is-active overlay-agent").status.success(), "it runs after its removal");
     }
+}
+
+/// Checks that the host joins and leaves podman's overlay with `ingress`, by the watcher and by the path unit.
+fn assert_follows_podman(systemd: &Systemd) {
+    let wait_for_link = |exists: bool| {
+        eventually("the host follows podman", || match systemd.try_run("ip link show vx96").status.success() {
+            found if found == exists => Ok(()),
+            _ => Err(systemd.try_run("systemctl status cnm-ingress.path cnm-ingress.service cnm-repair").text()),
+        });
+    };
+    let podman = "podman --storage-driver vfs network";
+    systemd.run("systemctl start cnm-repair");
+    systemd.run(&format!("{podman} create -d overlay -o ingress -o vni=96 --subnet 10.96.0.0/16 pods"));
+    wait_for_link(true);
+
+    // Alone, the path unit is sure to notice only a single change that is made while it waits.
+    systemd.run("systemctl stop cnm-repair");
+    let (saved, moved) = ("/etc/containers/networks/pods.json", "/etc/containers/pods.json");
+    for (from, to) in [(saved, moved), (moved, saved)] {
+        eventually("the path unit waits", || match systemd.run("systemctl show -P SubState cnm-ingress.path") {
+            state if state == "waiting\n" => Ok(()),
+            state => Err(state),
+        });
+        systemd.run(&format!("mv {from} {to}"));
+        wait_for_link(to == saved);
+    }
+
+    systemd.run("systemctl start cnm-repair");
+    systemd.run(&format!("{podman} rm pods"));
+    wait_for_link(false);
 }
 
 /// Makes more calls at the same time than systemd accepts by default.
