@@ -85,6 +85,7 @@ async fn answer(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::R
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
         None if matches!(request.trim(), "ready" | "version") => None,
         None if request.trim() == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
+        None if request.trim() == "catch-up" => sandboxes.borrow_mut().catch_up().into_iter().next(),
         Some(("check", tag)) => sandboxes.borrow_mut().check(tag, peer).err(),
         None if request.trim() == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),

@@ -4,7 +4,7 @@
 //! and a user has only few instances.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -38,6 +38,11 @@ impl Version {
     /// The version of the file at a path. `None` if it does not exist.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().as_ref().map(Self::new)
+    }
+
+    /// Whether each further change leads to another version.
+    pub(crate) const fn is_settled(self) -> bool {
+        !self.is_recent
     }
 
     fn new(metadata: &Metadata) -> Self {
@@ -82,7 +87,7 @@ impl Networks {
 
     /// Makes the next use of each network examine its files, and forgets the networks that were removed.
     pub(crate) fn expire(&self) {
-        let names = self.directory.list_networks().unwrap_or_default();
+        let names: HashSet<String> = self.directory.list_networks().unwrap_or_default().into_iter().collect();
         self.watched.borrow_mut().retain(|name, watched| {
             watched.fresh_until = None;
             names.contains(name)

@@ -5,6 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use dns::{Directory, SandboxFile};
@@ -13,7 +14,7 @@ use netfilter::DnsMethod;
 use crate::gateways::Gateways;
 use crate::handler::{Handler, Place};
 use crate::listener::Listener;
-use crate::networks::Networks;
+use crate::networks::{Networks, Version};
 use crate::redirection::{Installed, RESOLVER, Redirection, delete_rules, has_other_resolver, in_sandbox};
 use crate::upgrade::Inherited;
 use crate::upstream::Upstream;
@@ -34,6 +35,8 @@ pub(crate) struct Sandboxes {
     gateways: Gateways,
     /// The sockets of the previous resolver, until all sandboxes were opened.
     inherited: Inherited,
+    /// The directories of the networks and of the sandboxes, as [`Self::catch_up`] has last read them.
+    caught_up: Option<[Version; 2]>,
 }
 
 /// A sandbox in which queries are answered.
@@ -58,7 +61,8 @@ impl Sandboxes {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
         let upstream = Rc::default();
         let gateways = Gateways::new(&networks, &upstream);
-        Self { directory, networks, upstream, attachments: HashMap::new(), open: HashMap::new(), gateways, inherited }
+        let (attachments, open) = (HashMap::new(), HashMap::new());
+        Self { directory, networks, upstream, attachments, open, gateways, inherited, caught_up: None }
     }
 
     /// The sockets at which queries arrive.
@@ -74,6 +78,17 @@ impl Sandboxes {
             && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
+    /// Calls [`Self::update_all`] if a file has changed since the last call. GC requests it for each network.
+    pub(crate) fn catch_up(&mut self) -> Vec<String> {
+        let settled = |path: PathBuf| Version::of(&path).filter(|version| version.is_settled());
+        let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
+        if versions.is_some() && versions == self.caught_up {
+            return Vec::new();
+        }
+        self.caught_up = versions;
+        self.update_all()
+    }
+
     /// Opens the sockets of new attachments, and closes those of removed ones. Returns what failed.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
         self.networks.expire();
@@ -82,7 +97,7 @@ impl Sandboxes {
             Ok(listed) => listed.into_iter().collect(),
             Err(error) => return vec![error.to_string()],
         };
-        // GC sends this request for each network, so sandboxes that work are not entered.
+        // Sandboxes that work are not entered, because there may be thousands.
         let is_open = |tag: &String| self.attachments.get(tag).is_some_and(|file| self.open.contains_key(&file.inode));
         let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
         let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_open(tag))).cloned().collect();

@@ -82,7 +82,8 @@ impl Directory {
     }
 
     /// The directory with a file for each attachment whose sandbox asks the resolver.
-    fn sandboxes(&self) -> PathBuf {
+    #[must_use]
+    pub fn sandboxes(&self) -> PathBuf {
         self.root.join("sandboxes")
     }
 
@@ -125,6 +126,11 @@ impl Directory {
     /// If the directory cannot be read.
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
+    }
+
+    /// Whether the sandbox of an attachment has a file, which may be damaged.
+    pub(crate) fn has_sandbox(&self, tag: &str) -> bool {
+        self.sandboxes().join(tag).exists()
     }
 
     /// The sandbox of an attachment. `None` if it does not ask the resolver.
@@ -190,6 +196,11 @@ impl Directory {
         } else {
             replace(&path, &self.temporary(), &content.file.to_string())?;
         }
+        self.remove_other_kind(network, content)
+    }
+
+    /// Deletes the file that a network has had before it became internal, or ceased to be.
+    pub(crate) fn remove_other_kind(&self, network: &str, content: &Network) -> Result<(), KernelError> {
         remove(&self.network(network, !content.internal))
     }
 

@@ -86,14 +86,16 @@ impl DnsServer for HostDns {
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let tag = owner.tag().to_string();
         dnsmasq::remove(&owner.network, addresses)?;
-        remove_entries(&owner.network, |file| file.remove(owner, addresses), |other| other == tag)
+        let find = |directory: &Directory| Ok(Vec::from_iter(directory.has_sandbox(&tag).then_some(tag)));
+        remove_entries(&owner.network, |file| file.remove(owner, addresses), find)
     }
 
     fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
         let tags: Vec<String> = valid.iter().map(|owner| owner.tag().to_string()).collect();
         let hash = OwnerTag::network_hash(network);
-        let is_invalid = |tag: &str| tag.starts_with(&hash) && !tags.iter().any(|valid| valid == tag);
-        remove_entries(network, |file| file.retain(valid), is_invalid)
+        let is_invalid = |tag: &String| tag.starts_with(&hash) && !tags.contains(tag);
+        let find = |directory: &Directory| Ok(directory.list_sandboxes()?.into_iter().filter(is_invalid).collect());
+        remove_entries(network, |file| file.retain(valid), find)
     }
 }
 
@@ -161,7 +163,7 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
 fn remove_entries(
     name: &str,
     remove: impl FnOnce(&mut NetworkFile),
-    is_removed: impl Fn(&str) -> bool,
+    find_sandboxes: impl FnOnce(&Directory) -> Result<Vec<String>, KernelError>,
 ) -> Result<(), KernelError> {
     if !Directory::unlocked().networks().exists() {
         return Ok(());
@@ -170,33 +172,35 @@ fn remove_entries(
     directory.remove_temporary()?;
     let mut network = directory.read(name)?;
     if let Some(network) = &mut network {
+        let before = network.file.clone();
         remove(&mut network.file);
-        directory.write(name, network)?;
+        if network.file == before && !before.is_unused() {
+            // Writing it would make the resolver read all networks again.
+            directory.remove_other_kind(name, network)?;
+        } else {
+            directory.write(name, network)?;
+        }
     }
-    if network.is_none_or(|network| network.file.is_unused()) {
+    let is_unused = network.is_none_or(|network| network.file.is_unused());
+    if is_unused {
         directory.remove_domain(name)?;
     }
 
     let mut requests = Vec::new();
-    for tag in directory.list_sandboxes()? {
-        if is_removed(&tag) {
-            directory.remove_sandbox(&tag)?;
-            requests.push(format!("update {tag}"));
-        }
+    for tag in find_sandboxes(&directory)? {
+        directory.remove_sandbox(&tag)?;
+        requests.push(format!("update {tag}"));
     }
 
-    let is_last = directory.list_networks()?.is_empty();
+    let is_last = is_unused && directory.list_networks()?.is_empty();
     if is_last {
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
     } else {
         upgrade::reload_aardvark(&directory)?;
     }
-    if requests.is_empty() {
-        // An earlier DEL may have been killed before its request.
-        requests.push("update".to_owned());
-    }
-    let mut is_running = false;
+    // An earlier DEL may have been killed before its request.
+    let mut is_running = requests.is_empty() && resolver::catch_up(&directory)?;
     for request in &requests {
         is_running |= resolver::ask(&directory, request)?.is_some();
     }

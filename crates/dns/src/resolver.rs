@@ -3,6 +3,8 @@
 //! A request is a line of text. The response is `ok`, or what is wrong.
 //! - `update TAG`: open or close the sockets in the sandbox of an attachment, as its file says. Without a tag, in all
 //!   sandboxes. If no container is left, the resolver ends.
+//! - `catch-up`: like `update`, if a file has changed since the last such request. The resolver of 22bfaad does not
+//!   know it.
 //! - `add TAG`: like `update TAG`. The resolver of 22bfaad does not know it, and is replaced then.
 //! - `check TAG`: are the sockets open, and do queries reach them? Without a tag, only those at the gateways. The
 //!   resolver of 22bfaad needs the tag.
@@ -74,6 +76,11 @@ pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>
 /// Like [`ask`], but also `None` if the resolver is that of 22bfaad.
 fn ask_current(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
     Ok(ask(directory, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
+}
+
+/// Makes the resolver read the files that have changed without a request. Returns whether it is running.
+pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
+    Ok(ask_current(directory, "catch-up")?.is_some() || ask(directory, "update")?.is_some())
 }
 
 /// Makes the resolver open the sockets of an attachment. Starts it if it is not running.

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use cni::{Code, Error};
-use model::{Kernel, Link, LinkKind, Netns, Owner, SearchResult, network_group};
+use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 
 /// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the
 /// alias to which endpoint they belong, from the moment when it has its addresses.
@@ -13,8 +13,7 @@ use model::{Kernel, Link, LinkKind, Netns, Owner, SearchResult, network_group};
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
     let group = network.map(network_group);
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
-    let mut links = kernel.links(Netns::Host, 0)?;
-    links.retain(is_selected);
+    let mut links = kernel.select_links(&is_selected)?;
 
     let (mut existing, mut in_sandboxes) = (HashSet::new(), Vec::new());
     let searched = kernel.find_in_other_netns(None, &mut |other| {

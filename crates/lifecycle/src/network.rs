@@ -70,15 +70,16 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
 /// Deletes everything that we have created for the network, also links that its configuration no longer names. If an
 /// endpoint is left on a bridge that the configuration named before, nothing is deleted.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
-    let links = kernel.links(Netns::Host, 0)?;
-    if links.iter().any(|link| link.group == network_group(name)) {
+    let (group, is_created) = (network_group(name), created_for(name));
+    let links = kernel.select_links(&|link| link.group == group || is_created(link))?;
+    if links.iter().any(|link| link.group == group) {
         return Ok(());
     }
     let mut failures = Failures::default();
     failures.add(kernel.firewall().remove_shared(name));
     failures.add(rule::delete_all(kernel, name));
     failures.add(unreachable::delete_all(kernel, name));
-    for link in links.iter().filter(|link| is_created_for(link, name)) {
+    for link in &links {
         failures.add(delete_with_ports(kernel, name, link));
     }
     failures.into_result()
@@ -103,7 +104,7 @@ pub(crate) fn delete_unused_links(
 /// Deletes links of a network whose endpoints are in the sandboxes: all that we have created for it, then parents that
 /// nothing uses any more. A parent may have been created for another network.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
-    let links = kernel.links(Netns::Host, 0)?;
+    let (links, is_created) = (kernel.links(Netns::Host, 0)?, created_for(name));
     let is_named = |link: &Link| {
         let named = |resource: &SharedResource| matches!(resource, SharedResource::Parent { created_as: Some(spec), .. } if spec.name == link.name);
         resources.iter().any(named)
@@ -112,9 +113,9 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
         links.iter().partition(|link| matches!(link.kind, LinkKind::Vlan { .. }));
     let mut failures = Failures::default();
     // The kernel deletes the host's macvlan with the dummy that is its parent.
-    let created: Vec<&Link> = others.into_iter().filter(|link| is_created_for(link, name)).collect();
+    let created: Vec<&Link> = others.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
-    for vlan in vlans.into_iter().filter(|link| is_created_for(link, name) || is_named(link)) {
+    for vlan in vlans.into_iter().filter(|link| is_created(link) || is_named(link)) {
         failures.add(parent::delete_unused(kernel, vlan));
     }
     failures.into_result()
@@ -128,11 +129,12 @@ fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result
     let (shared, others): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.group == shared_group(name));
     // Without the bridge, a shared port that could not be deleted would not be found again.
     delete_links(kernel, &shared)?;
-    if others.is_empty() && is_created_for(link, name) { delete_links(kernel, &[link]) } else { Ok(()) }
+    if others.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
 }
 
-/// Whether we have created a link for the network. Its group says so from the beginning. The alias is missing if the
-/// process was killed before it could set it.
-pub(crate) fn is_created_for(link: &Link, network: &str) -> bool {
-    link.alias == Owner::network_alias(network) || (link.alias.is_empty() && link.group == shared_group(network))
+/// The test whether we have created a link for the network. Its group says so from the beginning. The alias is missing
+/// if the process was killed before it could set it.
+pub(crate) fn created_for(network: &str) -> impl Fn(&Link) -> bool + use<> {
+    let (alias, group) = (Owner::network_alias(network), shared_group(network));
+    move |link| link.alias == alias || (link.alias.is_empty() && link.group == group)
 }

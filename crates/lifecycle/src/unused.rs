@@ -4,7 +4,7 @@ use cni::Error;
 use model::{HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group};
 
 use crate::deletion::delete_links;
-use crate::network::is_created_for;
+use crate::network::created_for;
 use crate::resources::{rule, unreachable};
 
 /// The networks for which links of the host were created. A network is listed once for each link.
@@ -22,16 +22,21 @@ pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error
 /// # Errors
 /// When the kernel does not list the links.
 pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
-    let links = kernel.links(Netns::Host, 0)?;
-    let (created, others): (Vec<Link>, Vec<Link>) = links.into_iter().partition(|link| is_created_for(link, network));
+    let created = kernel.select_links(&created_for(network))?;
+    if created.is_empty() {
+        return Ok(created);
+    }
+
     let has_index = |index: u32| created.iter().any(|link| link.index == index);
     // The parent of a veth is its other end, which is deleted with it.
     let is_on_created =
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
-    let uses = |link: &Link| link.group == network_group(network) || is_on_created(link);
+    let group = network_group(network);
+    let uses = |link: &Link| link.group == group || is_on_created(link);
     // A veth in the network's group belongs to another host that shares the kernel.
     let uses_in_sandbox = |link: &Link| link.kind != LinkKind::Veth && uses(link);
-    let used = others.iter().any(|link| uses(link) || has_index(link.master))
+    let uses_on_host = |link: &Link| !has_index(link.index) && (uses(link) || has_index(link.master));
+    let used = !kernel.select_links(&uses_on_host)?.is_empty()
         || kernel.find_in_other_netns(None, &mut |other| uses_in_sandbox(&other.link))? != SearchResult::NotFound;
     Ok(if used { Vec::new() } else { created })
 }

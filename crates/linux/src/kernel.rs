@@ -93,6 +93,10 @@ impl Kernel for Linux {
         link::list(&mut self.sockets, netns, master)
     }
 
+    fn select_links(&mut self, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
+        link::select(&mut self.sockets, is_selected)
+    }
+
     fn has_link_of_group(&mut self, master: u32, group: u32) -> Result<bool, KernelError> {
         link::group_exists(&mut self.sockets, master, group)
     }

@@ -106,6 +106,14 @@ pub trait Kernel {
     /// When the kernel does not list the links.
     fn links(&mut self, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError>;
 
+    /// Lists the links of the host that are selected. A kernel that keeps the list copies only these.
+    ///
+    /// # Errors
+    /// When the kernel does not list the links.
+    fn select_links(&mut self, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
+        Ok(self.links(Netns::Host, 0)?.into_iter().filter(is_selected).collect())
+    }
+
     /// Whether a link of the host has the group `group`: a port of the master with this index, or any link if `master`
     /// is 0.
     ///

@@ -98,7 +98,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), Error> {
     let names: HashSet<String> = valid.iter().map(Owner::host_link).collect();
     let mut failures = Failures::default();
-    let links = failures.or_default(kernel.links(Netns::Host, 0));
+    let groups = [network_group(name), leaving_group(name)];
+    let links = failures.or_default(kernel.select_links(&|link| groups.contains(&link.group)));
     let garbage: Vec<&Link> = links.iter().filter(|link| link.is_a(kind) && is_garbage(link, name, &names)).collect();
     failures.add(delete_links_of_network(kernel, name, &garbage));
     if let Some(bridge) = &network.bridge_entries {
@@ -111,15 +112,12 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether a link is the host's end of an endpoint of this network that is not `valid`. Its group and name say so from
+/// Whether a link in a group of the network is the host's end of an endpoint that is not `valid`. Its name says so from
 /// the beginning; the alias is missing if ADD was killed.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
     let has_our_name = link.name.len() == 15 && link.name.starts_with("veth");
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
-    [network_group(network), leaving_group(network)].contains(&link.group)
-        && has_our_name
-        && !has_other_tag
-        && !valid.contains(&link.name)
+    has_our_name && !has_other_tag && !valid.contains(&link.name)
 }
 
 /// Compares both ends of the endpoint's link. Returns the name of the host's end: ours, or that in `previous` if the

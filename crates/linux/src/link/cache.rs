@@ -3,12 +3,13 @@
 //! Only processes that handle many networks switch it on: to list 1,000 containers takes 60 ms each time. The kernel
 //! sends a notification before it acknowledges a change, so the lists are as current as a dump.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use model::{KernelError, Link, LinkName, Netns};
+use model::{KernelError, Link, LinkName, Netns, OtherNetns};
 use netlink::{Netlink, read_u16, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELLINK, RTM_NEWLINK, RTNLGRP_LINK, RTNLGRP_NSID};
@@ -32,7 +33,7 @@ pub(super) struct LinkCache {
     changed: BTreeSet<u32>,
     netns_ids: Option<Vec<i32>>,
     /// The links of other network namespaces, by their ids.
-    others: BTreeMap<i32, Vec<Link>>,
+    others: HashMap<i32, Vec<OtherNetns>>,
 }
 
 /// Switches the cache on, for the network namespace of the calling thread. Without privileges, it stays off.
@@ -48,7 +49,7 @@ pub(crate) fn enable() {
         host: None,
         changed: BTreeSet::new(),
         netns_ids: None,
-        others: BTreeMap::new(),
+        others: HashMap::new(),
     });
 }
 
@@ -105,14 +106,12 @@ impl LinkCache {
     pub(super) fn links_of(
         &mut self,
         netns_id: i32,
-        list: impl FnOnce() -> Result<Vec<Link>, KernelError>,
-    ) -> Result<Vec<Link>, KernelError> {
-        if let Some(links) = self.others.get(&netns_id).filter(|links| !links.iter().any(is_unsettled)) {
-            return Ok(links.clone());
-        }
-        let links = list()?;
-        self.others.insert(netns_id, links.clone());
-        Ok(links)
+        list: impl FnOnce() -> Result<Vec<OtherNetns>, KernelError>,
+    ) -> Result<&[OtherNetns], KernelError> {
+        Ok(match self.others.entry(netns_id) {
+            Entry::Occupied(known) if !known.get().iter().any(|other| is_unsettled(&other.link)) => known.into_mut(),
+            entry => entry.insert_entry(list()?).into_mut(),
+        })
     }
 
     fn read_notifications(&mut self) {

@@ -32,6 +32,14 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, master: u32) -> Result<V
     sockets.dump(netns, "list links", |batch| request_ports(batch, master), parse)
 }
 
+/// The links of the host that are selected.
+pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
+    if let Some(cache) = &mut *cache::current() {
+        return Ok(cache.host_links(sockets)?.filter(|link| is_selected(link)).cloned().collect());
+    }
+    Ok(list(sockets, Netns::Host, 0)?.into_iter().filter(is_selected).collect())
+}
+
 fn request_ports(batch: &mut Batch, master: u32) {
     request_all(batch);
     batch.nonzero_u32(IFLA_MASTER, master);

@@ -20,7 +20,7 @@ mod wait_up;
 pub use alternative_name::add_alternative_name;
 pub(crate) use create::create;
 pub(crate) use delete::delete_link;
-pub(crate) use list::{exist_only_of_kind, get, group_exists, list};
+pub(crate) use list::{exist_only_of_kind, get, group_exists, list, select};
 pub use message::set_tunnel_address;
 pub(crate) use message::{
     delete, delete_group, parse as parse_link, rename, set, set_arp_notify, set_flag, set_nf_call_iptables,

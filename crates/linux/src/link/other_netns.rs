@@ -1,6 +1,7 @@
 //! Links in network namespaces that are neither the host's nor this call's sandbox. The kernel lists and deletes them
 //! by the id that the namespace has on the host (`IFLA_TARGET_NETNSID`).
 
+use std::borrow::Cow;
 use std::os::fd::AsRawFd;
 
 use model::{KernelError, Link, Netns, OtherNetns, SearchResult};
@@ -33,30 +34,18 @@ pub(crate) fn find_in_other_netns(
             continue;
         }
         let links = match &mut *cache {
-            Some(cache) => cache.links_of(netns_id, || list(sockets, netns_id, None)),
-            None => list(sockets, netns_id, kind),
+            Some(cache) => cache.links_of(netns_id, || list(sockets, netns_id, None, &mut host_id)).map(Cow::from),
+            None => list(sockets, netns_id, kind, &mut host_id).map(Cow::from),
         };
-        let Ok(mut links) = links else {
+        let Ok(links) = links else {
             unreadable = true;
             continue;
         };
 
         // The kernel ignores the filter if the module for this kind is not loaded.
-        links.retain(|link| kind.is_none_or(|kind| link.kind.name() == kind));
-        if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-            // The kernel gives the host an id when it lists a link whose parent is on the host.
-            host_id = get_host_id(sockets)?;
-        }
-        for link in links {
-            let parent_netns = match link.parent_netns {
-                None => Some(netns_id),
-                id if id == host_id => None,
-                id => id,
-            };
-            let found = OtherNetns { netns_id, link: Link { parent_netns, ..link } };
-            if wanted(&found) {
-                return Ok(SearchResult::Found(found));
-            }
+        let mut links = links.iter().filter(|other| kind.is_none_or(|kind| other.link.kind.name() == kind));
+        if let Some(found) = links.find(|other| wanted(other)) {
+            return Ok(SearchResult::Found(found.clone()));
         }
     }
     Ok(if unreadable { SearchResult::Unknown } else { SearchResult::NotFound })
@@ -68,8 +57,33 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
 }
 
-/// The links in the network namespace with this id. `kind` is a filter for the kernel.
-fn list(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<Link>, KernelError> {
+/// The links in the network namespace with this id. `kind` is a filter for the kernel. Updates the result of
+/// [`get_host_id`].
+fn list(
+    sockets: &mut Sockets,
+    netns_id: i32,
+    kind: Option<&str>,
+    host_id: &mut Option<i32>,
+) -> Result<Vec<OtherNetns>, KernelError> {
+    let links = dump(sockets, netns_id, kind)?;
+    if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
+        // The kernel gives the host an id when it lists a link whose parent is on the host.
+        *host_id = get_host_id(sockets)?;
+    }
+
+    let seen_from_host = |link: Link| {
+        let parent_netns = match link.parent_netns {
+            None => Some(netns_id),
+            id if id == *host_id => None,
+            id => id,
+        };
+        OtherNetns { netns_id, link: Link { parent_netns, ..link } }
+    };
+    Ok(links.into_iter().map(seen_from_host).collect())
+}
+
+/// The links in the network namespace with this id, as the kernel reports them.
+fn dump(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<Link>, KernelError> {
     let request = |batch: &mut Batch| {
         // Without `IFLA_EXT_MASK`: with it, the kernel first measures every link of the host.
         batch.list(RTM_GETLINK, &header(0, 0, 0, 0));

@@ -125,7 +125,7 @@ impl Firewall for HostFirewall {
                 let mut errors = Errors::default();
                 let mut nft = errors.take(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    errors.add(upgrade::upgrade_all(nft));
+                    errors.add(nft.once_per_generation("upgrade", upgrade::upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, accepting::delete_accepts));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }

@@ -250,7 +250,11 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
+    nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
+}
 
+/// Deletes the shared chains that no network uses.
+fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {

@@ -18,6 +18,8 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
 /// The chains of a table, or of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
+/// The tasks that were done in a generation, by their names.
+pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
 /// Makes each [`HostFirewall`](crate::HostFirewall) of this process list sets and chains only if nf_tables has changed.
 /// All of them must be in the same network namespace.

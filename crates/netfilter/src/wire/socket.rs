@@ -288,6 +288,19 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
+    /// Runs a task that depends on nothing but nf_tables, unless this process caches lists and has done it in the current
+    /// generation.
+    pub(crate) fn once_per_generation(
+        &mut self,
+        name: &'static str,
+        task: impl FnOnce(&mut Self) -> Result<(), KernelError>,
+    ) -> Result<(), KernelError> {
+        if !self.has_cache {
+            return task(self);
+        }
+        cache::TASKS.get(name, self.generation()?, || task(self).map(|()| Vec::new())).map(drop)
+    }
+
     fn list_chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
         let each = |listed: &mut Vec<ListedChain>, message: Message<'_>| {
             let is_wanted = |chain: &ListedChain| table.is_none_or(|table| chain.table == table.name);

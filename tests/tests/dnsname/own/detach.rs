@@ -28,6 +28,29 @@ fn del_without_an_add_changes_nothing() {
 }
 
 #[test]
+fn gc_writes_nothing_without_a_reason_and_finishes_a_killed_del() {
+    const SANDBOXES: &str = "/run/cnm-dns/sandboxes";
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let one = web.attach(&host, "one", &[]);
+    let file_of_one = format!("{SANDBOXES}/{}", host.list_folder(SANDBOXES)[0]);
+    let two = web.attach(&host, "two", &[]);
+    let valid = web.dns.clone().valid_attachments(&[("one", "eth0"), ("two", "eth0")]);
+    let version = || host.run(&format!("stat --format=%i,%y {FOLDER}/web"));
+    let before = version();
+    for _ in 0..10 {
+        host.gc(&valid).succeeds_silently();
+        assert_ne!(one.sandbox.run("ss -Hlun"), "");
+    }
+    assert_eq!(version(), before);
+
+    // DEL deletes this file before its request to the resolver.
+    host.run(&format!("rm {file_of_one}"));
+    host.gc(&valid).succeeds_silently();
+    assert_eq!(one.sandbox.run("ss -Hlun"), "");
+    two.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
+}
+
+#[test]
 fn gc_removes_the_names_of_other_containers() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let (one, _two) = (web.attach(&host, "one", &[]), web.attach(&host, "two", &[]));
