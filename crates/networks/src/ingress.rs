@@ -1,5 +1,8 @@
 //! Makes a host without a container take part in an overlay with `ingress` or `podNetwork`.
 
+use std::io;
+use std::path::Path;
+
 use cni::json::Node;
 use cni::{Code, Error};
 use libcni::cache::Attachment;
@@ -68,27 +71,14 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
-    let failed = |error: std::io::Error| Error::new(Code::InvalidNetns, format!("cannot create a sandbox: {error}"));
-    let path = named_netns::path(&name);
-    let attachment = Attachment {
-        network: network.name.clone(),
-        container_id: name.clone(),
-        ifname: DEFAULT_IFNAME.to_owned(),
-        netns: path.to_string_lossy().into_owned(),
-        config: network.bytes.clone(),
-        ..Attachment::default()
-    };
-    if path.exists() {
-        // An earlier command was killed.
-        detach(runtime, &attachment)?;
-        named_netns::remove(&name).map_err(failed)?;
-    }
-
+    remove_stale_sandbox(runtime, network)?;
     if !lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(&network.name))?.is_empty() {
         return Ok(());
     }
-    named_netns::create(&name).map_err(failed)?;
+
+    let attachment = empty_sandbox(network);
+    let name = attachment.container_id.clone();
+    named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, false).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
         // ADD takes for granted that the rules in the tables of others exist, if those of cnm do.
@@ -96,5 +86,32 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
             repair(runtime, &attachment, RepairMode::HostOnly).map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
     });
-    joined.and(named_netns::remove(&name).map_err(failed))
+    joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
+}
+
+/// Removes the empty sandbox that a killed [`join`] has left. The caller has the lock of the network.
+pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let attachment = empty_sandbox(network);
+    if !Path::new(&attachment.netns).exists() {
+        return Ok(());
+    }
+    detach(runtime, &attachment)?;
+    named_netns::remove(&attachment.container_id).map_err(|error| sandbox_error("delete", &error))
+}
+
+/// The attachment that [`join`] connects for a moment. Its container id is the name of the sandbox.
+fn empty_sandbox(network: &NetworkConfig) -> Attachment {
+    let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
+    Attachment {
+        network: network.name.clone(),
+        netns: named_netns::path(&name).to_string_lossy().into_owned(),
+        container_id: name,
+        ifname: DEFAULT_IFNAME.to_owned(),
+        config: network.bytes.clone(),
+        ..Attachment::default()
+    }
+}
+
+fn sandbox_error(verb: &str, error: &io::Error) -> Error {
+    Error::new(Code::InvalidNetns, format!("cannot {verb} a sandbox: {error}"))
 }

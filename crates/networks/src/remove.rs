@@ -15,9 +15,9 @@ use linux::Linux;
 use model::{LockMode, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Owner};
 use system::progress;
 
-use crate::cluster;
 use crate::prune::{PruneOptions, Pruner, Report};
 use crate::status::is_invalid_configuration;
+use crate::{cluster, ingress};
 
 /// Removes the networks that [`unused_networks`](crate::prune::unused_networks) has found. Continues after a failure.
 ///
@@ -71,6 +71,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
         // Another command has removed the network since it was read.
         return Ok(Report::new(name));
     }
+    ingress::remove_stale_sandbox(runtime, network)?;
     if !force {
         check_unused(runtime, network)?;
     }

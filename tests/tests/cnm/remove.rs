@@ -202,3 +202,24 @@ fn prune_and_rm_see_that_a_container_with_dns_was_just_deleted() {
         assert_eq!(host.saved_results(), [""; 0], "{command}");
     }
 }
+
+#[test]
+fn the_sandbox_of_a_killed_command_does_not_keep_a_network_with_ingress() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.cnm("network create -d overlay --disable-dns -o ingress -o vni=96 --subnet 10.96.0.0/16 shop");
+    // `cnm repair --ingress` connects an empty sandbox for a moment. Its name has the link group of the network.
+    host.cnm("sandbox create one");
+    host.cnm("connect shop one");
+    let group =
+        host.json("ip -j link show master ov96 type veth")[0]["group"].as_str().unwrap().parse::<u32>().unwrap();
+    let name = format!("cnm-ingress-{group:08x}");
+    host.cnm("disconnect shop one");
+    host.cnm(&format!("sandbox create {name}"));
+    host.cnm(&format!("connect shop {name} --id {name}"));
+
+    host.cnm("network rm shop");
+    assert!(!host.list_folder("/run/netns").contains(&name));
+    assert_eq!(host.saved_results(), [""; 0]);
+    assert!(!host.try_run("ip link show vx96").status.success());
+}
