@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use cnm_tests::cluster::Family;
+use cnm_tests::cluster::{Family, Node};
 use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::eventually;
 use serde_json::json;
@@ -28,6 +28,15 @@ pub(super) fn wait_for_closed_ports(service: &Service, host: usize, count: usize
     });
 }
 
+/// Waits until `cnm overlay` prints some words on a host.
+#[track_caller]
+fn wait_for_status(host: &Node, words: &str) {
+    eventually(words, || match host.cnm("overlay") {
+        status if status.contains(words) => Ok(()),
+        status => Err(status),
+    });
+}
+
 #[test]
 fn only_containers_that_listen_get_connections_and_a_closing_one_keeps_its_own() {
     let mut service = Service::with_hosts(2);
@@ -35,7 +44,7 @@ fn only_containers_that_listen_get_connections_and_a_closing_one_keeps_its_own()
     let new = service.fabric.attach(2, "new");
     service.fabric.host(2).add(&portmap("overlay").prev_result(&new.result), &new.sandbox).succeeds();
     wait_for_closed_ports(&service, 1, 2);
-    assert!(service.fabric.host(1).cnm("overlay").contains("(h2, not listening)"));
+    wait_for_status(service.fabric.host(1), "(h2, not listening)");
     for (host, family) in [(1, Family::V4), (2, Family::V4), (1, Family::V6), (2, Family::V6)] {
         service.assert_answers(host, family, false, &["old"]);
     }
@@ -115,7 +124,7 @@ fn a_drained_container_gets_no_new_connections_until_it_is_connected_again() {
         status if status.contains(r#""drained":true"#) => Ok(()),
         status => Err(status),
     });
-    assert!(entry.cnm("overlay").contains("leaves (h2, drained)"));
+    wait_for_status(entry, "leaves (h2, drained)");
 
     drop(server);
     other.cnm("disconnect shop leaves");
