@@ -114,6 +114,29 @@ fn a_failure_is_logged_once_and_tried_again() {
     }
 }
 
+#[test]
+fn a_sample_that_cannot_be_repaired_leads_to_the_other_containers() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    // The container with a published port is the sample of the network.
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let sample = connect(&host, "one", 8080);
+    let _plain = host.sandbox("plain");
+    host.cnm("connect web plain");
+    host.run("nft flush ruleset");
+    let watcher = Watcher::start(&host, "/run/conf");
+    watcher.wait_for("repaired 2 connections");
+
+    // Neither change wakes the watcher.
+    sample.run("ip link delete eth0");
+    host.run("rm /run/cnm-dns/networks/web");
+    host.run("sysctl -w net.ipv4.ip_forward=0");
+    watcher.wait_for("cannot repair one (eth0)");
+    eventually("the other container has its names", || {
+        host.read_file("/run/cnm-dns/networks/web").filter(|names| names.contains("plain")).ok_or_else(String::new)
+    });
+}
+
 mod others {
     use super::*;
 
@@ -134,8 +157,8 @@ mod others {
         let _servers = containers.each_ref().map(|container| container.echo_on(80));
         let watcher = Watcher::start(&host, "/run/conf");
         host.run("firewall-cmd --reload");
-        watcher.wait_for("in web after firewalld");
-        // A slow reload deletes again what was repaired during it.
+        // A slow reload deletes again what was repaired during it, so the first repair may fail.
+        watcher.wait_for("after firewalld");
         wait_until_intact(&host);
         assert_works("after the reload", &host, &outside, &containers);
 

@@ -50,6 +50,12 @@ impl Suspicion {
         self.extent == Extent::None && self.links.is_empty() && !self.has_podman_changed
     }
 
+    /// What has happened, like `after nft changed the firewall`. `None` if that is unknown.
+    pub(super) fn describe_causes(&self) -> Option<String> {
+        let causes: Vec<&str> = self.causes.iter().map(String::as_str).collect();
+        (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
+    }
+
     /// Adds a reason to check containers of all networks.
     pub(super) fn raise(&mut self, extent: Extent, cause: impl Into<String>) {
         self.extent = self.extent.max(extent);

@@ -43,19 +43,22 @@ struct Failure {
 pub(super) struct Failures(BTreeMap<Subject, Failure>);
 
 impl Failures {
-    /// Notes a failure. Logs the message if it is new, or as a reminder.
-    pub(super) fn add(&mut self, subject: Subject, message: String) {
+    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. Returns whether
+    /// the subject had no failure before.
+    pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) -> bool {
         let now = Instant::now();
         let previous = self.0.remove(&subject);
+        let is_first = previous.is_none();
         let pause = previous.as_ref().map_or(FIRST_PAUSE, |failure| LONGEST_PAUSE.min(failure.pause * 2));
         let logged = match previous.map(|failure| failure.logged) {
             Some((text, time)) if text == message && now < time + REMINDER_INTERVAL => (text, time),
             _ => {
-                log::error(&message);
+                log::error(causes.map_or_else(|| message.clone(), |causes| format!("{message} ({causes})")));
                 (message, now)
             }
         };
         self.0.insert(subject, Failure { pause, retry_at: now + pause, logged });
+        is_first
     }
 
     /// Forgets the failure of a subject. Returns whether it had one.

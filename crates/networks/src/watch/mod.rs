@@ -1,11 +1,12 @@
 //! `cnm repair --watch`: sleeps on the kernel's notifications, and repairs what other programs have deleted.
 //!
-//! `events` and `daemons` find out what may be broken, `round` repairs it, and `failures` has what is tried again. This
-//! module decides when.
+//! `events`, `daemons` and `podman_files` find out what may be broken, `round` repairs it, and `failures` has what is
+//! tried again. This module decides when.
 
 mod daemons;
 mod events;
 mod failures;
+mod podman_files;
 mod round;
 
 use std::convert::Infallible;
@@ -17,10 +18,10 @@ use libcni::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::log;
 
-use crate::store::podman;
 use daemons::Daemons;
 use events::{Extent, Monitors, Suspicion};
 use failures::Failures;
+use podman_files::PodmanFiles;
 use round::Round;
 
 /// A repair waits until no notification has come for this time: programs change the firewall in several steps.
@@ -49,16 +50,11 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut suspicion = Suspicion::default();
     let mut failures = Failures::default();
     let mut daemons = Daemons::new();
-    let mut podman_changes = podman::last_changes();
+    let mut podman_files = PodmanFiles::new();
     loop {
         let timeout = schedule.next_round(&failures).saturating_duration_since(Instant::now());
         let has_event = monitors.wait(timeout.min(UPGRADE_INTERVAL), &mut suspicion).map_err(failed)?;
-        if daemons.check(&mut suspicion) || has_event {
-            schedule.note_event();
-        }
-        let changes = podman::last_changes();
-        if changes != podman_changes {
-            (podman_changes, suspicion.has_podman_changed) = (changes, true);
+        if daemons.check(&mut suspicion) | podman_files.check(&mut suspicion) | has_event {
             schedule.note_event();
         }
         if let Ok(binary) = upgrades.try_recv() {

@@ -58,12 +58,11 @@ impl Round<'_> {
                 self.is_suspected(&attachment) || samples.contains(&subject) || self.failures.is_due(&subject);
             if is_selected { selected.push(attachment) } else { rest.push(attachment) }
         }
-        let mut repaired = self.repair(&selected);
+        let (mut repaired, damaged) = self.repair(&selected);
 
         // What has hit the sample of a network may have hit its other containers.
-        let damaged: BTreeSet<&String> = repaired.iter().map(|repaired| &repaired.network).collect();
         rest.retain(|attachment| !samples.is_empty() && damaged.contains(&attachment.network));
-        repaired.extend(self.repair(&rest));
+        repaired.extend(self.repair(&rest).0);
 
         let created = self.follow_podman();
         let joined = self.join_ingress_networks(&created);
@@ -79,20 +78,24 @@ impl Round<'_> {
         self.suspicion.extent == Extent::All || self.suspicion.links.iter().any(|link| needs_link(attachment, link))
     }
 
-    fn repair(&mut self, attachments: &[Attachment]) -> Vec<Repaired> {
+    /// Returns what it has repaired, and the networks with a difference, except for failures that are known.
+    fn repair(&mut self, attachments: &[Attachment]) -> (Vec<Repaired>, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
-        let mut repaired = Vec::new();
+        let (mut repaired, mut damaged) = (Vec::new(), BTreeSet::new());
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
             let (subject, network) = (Subject::of(attachment), attachment.network.clone());
             let name = || format!("{} in network {}", container::describe(attachment), attachment.network);
             match outcome {
                 Outcome::Failed(errors) => {
                     let errors: Vec<String> = errors.iter().map(one_line).collect();
-                    self.failures
-                        .add(subject, format!("cannot repair {}, trying again: {}", name(), errors.join("; ")));
+                    let message = format!("cannot repair {}, trying again: {}", name(), errors.join("; "));
+                    if self.failures.add(subject, message, self.suspicion.describe_causes()) {
+                        damaged.insert(network);
+                    }
                 }
                 Outcome::Repaired(differences) => {
                     self.failures.remove(&subject);
+                    damaged.insert(network.clone());
                     repaired.extend(differences.into_iter().next().map(|difference| Repaired { network, difference }));
                 }
                 Outcome::Intact if self.failures.remove(&subject) => log::info(format!("{} is intact again", name())),
@@ -101,7 +104,7 @@ impl Round<'_> {
                 }
             }
         }
-        repaired
+        (repaired, damaged)
     }
 
     /// Follows podman's changes of its overlays, and returns the names of the new ones.
@@ -122,7 +125,7 @@ impl Round<'_> {
         } else {
             let errors: Vec<String> = errors.iter().map(one_line).collect();
             let message = format!("cannot follow podman's networks, trying again: {}", errors.join("; "));
-            self.failures.add(Subject::PodmanNetworks, message);
+            self.failures.add(Subject::PodmanNetworks, message, None);
         }
         created
     }
@@ -151,7 +154,7 @@ impl Round<'_> {
                 Ok(()) => {}
                 Err(error) => {
                     let message = format!("cannot repair network {name}, trying again: {}", one_line(&error));
-                    self.failures.add(subject, message);
+                    self.failures.add(subject, message, self.suspicion.describe_causes());
                 }
             }
         }
@@ -167,8 +170,7 @@ impl Round<'_> {
             names.push_str(&format!(" and {} more networks", networks.len() - NAMES_IN_LOG));
         }
 
-        let causes: Vec<&str> = self.suspicion.causes.iter().map(String::as_str).collect();
-        let cause = if causes.is_empty() { String::new() } else { format!(" after {}", causes.join(" and ")) };
+        let cause = self.suspicion.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
         let connections = if repaired.len() == 1 { "connection" } else { "connections" };
         log::warn(format!(
             "repaired {} {connections} in {names}{cause}: {}",

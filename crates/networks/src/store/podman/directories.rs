@@ -2,7 +2,6 @@
 
 use std::env;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::is_rootless_podman;
@@ -15,11 +14,6 @@ const NETWORKS: &str = "/etc/containers/networks";
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
     let of_root = (!is_rootless_podman()).then(|| PathBuf::from(NETWORKS));
     users_directory().into_iter().chain(of_root).collect()
-}
-
-/// When a file was last created or deleted in each of the existing [directories](networks_directories).
-pub(crate) fn last_changes() -> Vec<SystemTime> {
-    networks_directories().iter().filter_map(|directory| directory.metadata().ok()?.modified().ok()).collect()
 }
 
 /// Where rootless podman saves the user's networks. `None` for root.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use cni::{Code, Error};
 use libcni::configuration::{Directory, NetworkConfig};
@@ -33,6 +34,14 @@ pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
 pub(crate) fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
     let files = networks_directories().into_iter().flat_map(|directory| files(&directory));
     files.map(|file| (file.clone(), read(&file))).collect()
+}
+
+/// The size and the modification time of the directories and of each network's file. A directory shows a network that
+/// has come and gone, and a file that podman has written it after creating it empty.
+pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
+    let mut paths = networks_directories();
+    paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));
+    paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
 }
 
 /// The files of networks in a directory, sorted.
