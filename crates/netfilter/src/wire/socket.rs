@@ -288,8 +288,8 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs a task that depends on nothing but nf_tables, unless this process caches lists and has done it in the current
-    /// generation.
+    /// Runs a task that depends on nothing but nf_tables, unless this process caches lists and has done it in the
+    /// current generation.
     pub(crate) fn once_per_generation(
         &mut self,
         name: &'static str,

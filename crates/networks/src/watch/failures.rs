@@ -43,8 +43,8 @@ struct Failure {
 pub(super) struct Failures(BTreeMap<Subject, Failure>);
 
 impl Failures {
-    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. Returns whether
-    /// the subject had no failure before.
+    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. Returns
+    /// whether the subject had no failure before.
     pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) -> bool {
         let now = Instant::now();
         let previous = self.0.remove(&subject);
