@@ -32,7 +32,7 @@ impl Drop for BatchPlugins<'_> {
 }
 
 impl<'a> Watcher<'a> {
-    /// Starts it, and waits until it gets notifications. `networks` is `NETCONFPATH`.
+    /// Starts it, and waits until it has checked all containers once. `networks` is `NETCONFPATH`.
     #[must_use]
     pub fn start(host: &'a Host, networks: &str) -> Self {
         let directory = host.plugins().folder();

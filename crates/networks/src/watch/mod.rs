@@ -44,8 +44,8 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut monitors = Monitors::open().map_err(failed)?;
     let (upgrade, upgrades) = mpsc::channel();
     watch_binary(move |binary| drop(upgrade.send(binary)));
-    log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
 
+    let mut is_first_round = true;
     let mut schedule = Schedule::new();
     let mut suspicion = Suspicion::default();
     let mut failures = Failures::default();
@@ -87,6 +87,10 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
                 failures = Failures::default();
                 schedule.next_full = start + SAMPLE_INTERVAL;
             }
+        }
+        // From here on, each repair follows an event, and names its cause.
+        if std::mem::take(&mut is_first_round) {
+            log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
         }
     }
 }
