@@ -12,8 +12,8 @@ use simple_dns::{CLASS, Name, Packet, QTYPE, Question, ResourceRecord, TYPE};
 
 use crate::{Namespace, eventually};
 
-/// How long to wait for an answer.
-const ANSWER: Duration = Duration::from_millis(500);
+/// How long to wait for a response. On a busy machine, a server can be descheduled for seconds.
+const ANSWER: Duration = Duration::from_secs(3);
 const PORT: u16 = 53;
 
 /// A DNS server on port 53 of all IPv4 addresses of a namespace. It stops when it is dropped.

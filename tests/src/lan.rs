@@ -39,8 +39,8 @@ impl Lan {
             place.run("ip link set lo up");
         }
         for (address, gateway) in [("198.51.100.2/32", "10.1.2.1"), ("2001:db8:51::2/128", "fd00:1:2::1")] {
-            lan.router.run(&format!("ip addr add {address} dev lo"));
-            let family = if address.contains(':') { "-6" } else { "-4" };
+            let (family, flag) = if address.contains(':') { ("-6", "nodad") } else { ("-4", "") };
+            lan.router.run(&format!("ip addr add {address} dev lo {flag}"));
             for place in [host as &Namespace, &lan.station] {
                 place.run(&format!("ip {family} route add default via {gateway} dev eth0"));
             }

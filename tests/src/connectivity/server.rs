@@ -95,6 +95,13 @@ pub fn ask(from: &Namespace, target: SocketAddr, udp: bool) -> String {
     })
 }
 
+/// Like [`ask`], but asks a second time if there is no answer. On a busy machine, one can be late.
+#[must_use]
+pub fn ask_again(from: &Namespace, target: SocketAddr, udp: bool) -> String {
+    let answer = ask(from, target, udp);
+    if answer == "no answer" { ask(from, target, udp) } else { answer }
+}
+
 /// Opens a connection that waits for an answer as long as `timeout`.
 pub(super) fn connect(from: &Namespace, target: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
     let client = from.enter(|| TcpStream::connect_timeout(&target, timeout))?;

@@ -169,7 +169,8 @@ fn a_query_with_the_address_of_another_container_is_not_forwarded() {
 
     for (address, gateway) in one.addresses().into_iter().zip(web.servers) {
         stranger.sandbox.assert_reaches(gateway);
-        stranger.sandbox.run(&format!("ip address add {address} dev lo"));
+        let flag = if address.is_ipv6() { "nodad" } else { "" };
+        stranger.sandbox.run(&format!("ip address add {address} dev lo {flag}"));
         send_query(&stranger.sandbox, address, gateway, "forged");
 
         let label = format!("real{}", u8::from(address.is_ipv6()));

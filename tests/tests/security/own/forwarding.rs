@@ -89,7 +89,7 @@ fn add_keeps_the_hosts_default_route_from_a_router_advertisement() {
     let outside = host.outside();
     // Its neighbour advertisements must also say that it is a router.
     outside.set_sysctl("net/ipv6/conf/all/forwarding", "1");
-    outside.run("ip addr add 2001:db8:99::1/128 dev lo");
+    outside.run("ip addr add 2001:db8:99::1/128 dev lo nodad");
     host.run("ip -6 route del default");
     let wait_for_default_route = || {
         eventually("the host has a default route", || {

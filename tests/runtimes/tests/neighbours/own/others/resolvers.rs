@@ -16,7 +16,9 @@ fn port() -> u16 {
 fn ask(stage: &Stage<'_>, servers: &[&str]) -> Functions {
     let ask = |server: &&str| {
         let address: IpAddr = server.parse().expect("an address");
-        (format!("host asks {server}"), format!("{:?}", stage.host.resolve_at((address, port()), "host.example")))
+        // systemd-resolved is busy for a while when many links have come or gone.
+        let resolve = || stage.host.resolve_at((address, port()), "host.example");
+        (format!("host asks {server}"), format!("{:?}", resolve().or_else(|_| resolve())))
     };
     servers.iter().map(ask).collect()
 }
