@@ -1,6 +1,6 @@
 //! SIGKILL at every system call of ADD: the next DEL gives the address back.
 
-use cnm_tests::{Host, KillTest, Lan, tests_in_parts};
+use cnm_tests::{Host, KillTest, Lan, eventually, tests_in_parts};
 
 use crate::{dnsmasq, network};
 
@@ -17,8 +17,11 @@ fn del_releases_the_lease_of_a_killed_add(part: usize) {
     let test = KillTest::with_sandbox(host, network(), sandbox);
     test.kill_add(part, |test| {
         test.del();
-        let leases = lan.router.read_file("/run/dnsmasq.leases").unwrap_or_default();
-        assert_eq!(leases.lines().count(), 1, "{leases}");
+        // A server does not acknowledge DHCPRELEASE, so DEL cannot wait for it.
+        eventually("the server has only the other lease", || {
+            let leases = lan.router.read_file("/run/dnsmasq.leases").unwrap_or_default();
+            if leases.lines().count() == 1 { Ok(()) } else { Err(leases) }
+        });
     });
     drop(one);
     // Before the host, which is in `test`.

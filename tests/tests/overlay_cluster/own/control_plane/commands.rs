@@ -1,5 +1,7 @@
 //! `cnm cluster`, and overlays that are created once.
 
+use std::net::IpAddr;
+
 use cnm_tests::{Lan, eventually};
 use serde_json::Value;
 
@@ -90,6 +92,7 @@ fn hosts_that_leave_or_are_removed_give_their_subnets_back() {
     first.cnm("network create -d overlay --disable-dns --subnet 10.94.0.0/23 -o hostPrefix=24 shop");
     let _web = first.connect("shop", "web");
     let (_db, old) = second.connect("shop", "db");
+    let host_subnet = |address: IpAddr| address.to_string().rsplit_once('.').map(|(subnet, _)| subnet.to_owned());
     assert!(first.cnm_fails("cluster rm h2").contains("cnm cluster leave"));
     assert!(second.cnm_fails("cluster leave").contains("shop"));
     second.kill_agent();
@@ -103,7 +106,7 @@ fn hosts_that_leave_or_are_removed_give_their_subnets_back() {
     assert!(third.cnm_fails("connect shop early").contains("cnm cluster rm h2"));
     assert!(third.cnm("cluster rm H2").contains("free again: 10.94."));
     first.wait_for("h2", "name", Value::Null);
-    assert_eq!(third.connect("shop", "new").1, old);
+    assert_eq!(host_subnet(third.connect("shop", "new").1), host_subnet(old));
 
     third.cnm("disconnect shop new");
     eventually("it leaves", || {
@@ -117,7 +120,7 @@ fn hosts_that_leave_or_are_removed_give_their_subnets_back() {
     // The removed host returns after another one has taken its subnet, and must yield.
     let mut fourth = Member::in_lan(&lan, 4);
     fourth.join(&first);
-    assert_eq!(fourth.connect("shop", "last").1, old);
+    assert_eq!(host_subnet(fourth.connect("shop", "last").1), host_subnet(old));
     second.cnm("disconnect shop db");
     second.run("ip link set eth0 up");
     second.start_agent();

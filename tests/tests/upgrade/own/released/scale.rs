@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Family, MOST_HOSTS, Overlay, Plan};
-use cnm_tests::{AddResult, Conf, Plugins, Sandbox};
+use cnm_tests::{AddResult, Conf, Plugins, Sandbox, eventually};
 use serde_json::json;
 
 const STEPS: usize = 120;
@@ -52,7 +52,11 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         match action {
             0..=4 => {
                 let sandbox = host.sandbox(&format!("c{step}"));
-                let added = host.call("ADD", &conf, &sandbox).with_plugins(versions[&number]).run();
+                let added = eventually("an agent that has just started answers", || {
+                    let added = host.call("ADD", &conf, &sandbox).with_plugins(versions[&number]).run();
+                    let is_starting = !stopped.contains(&number) && added.stdout.contains("overlay-agent does not run");
+                    if is_starting { Err(added.stdout) } else { Ok(added) }
+                });
                 // A host of a cluster needs its agent for the first container.
                 if stopped.contains(&number) && !added.status.success() {
                     added.fails_with(11, &["overlay-agent"]);
