@@ -56,6 +56,7 @@ fn a_container_is_a_machine_of_the_lan() {
     assert_eq!(result["routes"], json!([{ "dst": "0.0.0.0/0", "gw": "10.1.2.1", "priority": 7 }]));
     site.lan.station.assert_reaches(&address);
     one.assert_reaches("198.51.100.2");
+    wait_for_leases(&site, 1);
     let leases = site.leases();
     // 00:6f:6e:65:2f… is "\0one/lan/eth0".
     let client = "00:6f:6e:65:2f:6c:61:6e:2f:65:74:68:30";
