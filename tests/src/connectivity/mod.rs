@@ -97,7 +97,9 @@ impl Container {
 /// # Errors
 /// One outcome for each network to which this failed.
 pub fn connect(host: &Host, networks: &[Chain], letter: char, plugins: &Plugins) -> (Vec<Container>, Vec<Outcome>) {
-    let connected = in_threads(THREADS, networks.iter().collect(), |chain| connect_one(host, chain, letter, plugins));
+    // Concurrent first ADDs of the reference `portmap` fail: each of them creates the same chain.
+    let threads = if plugins.folder() == Plugins::reference().folder() { 1 } else { THREADS };
+    let connected = in_threads(threads, networks.iter().collect(), |chain| connect_one(host, chain, letter, plugins));
     let (mut containers, mut failures) = (Vec::new(), Vec::new());
     for one in connected {
         match one {
