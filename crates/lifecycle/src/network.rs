@@ -132,8 +132,8 @@ fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result
     if others.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
 }
 
-/// The test whether we have created a link for the network. Its group says so from the beginning. The alias is missing
-/// if the process was killed before it could set it.
+/// A predicate for the links that cnm has created for the network. Their group says so from the beginning. The alias is
+/// missing if the process was killed before it could set it.
 pub(crate) fn created_for(network: &str) -> impl Fn(&Link) -> bool + use<> {
     let (alias, group) = (Owner::network_alias(network), shared_group(network));
     move |link| link.alias == alias || (link.alias.is_empty() && link.group == group)

@@ -1,7 +1,7 @@
 //! Follows the overlays that podman creates and removes, of which it does not notify its drivers.
 //!
 //! `cnm-ingress.path` starts `cnm repair --ingress` when podman's directory changes. systemd does not watch the
-//! directory until it has seen that command end, so it can miss a change. `cnm repair --watch` misses none.
+//! directory until it has seen that command end, so it can miss a change. `cnm repair --watch` makes up for that.
 
 use cni::Error;
 use libcni::runtime::Runtime;

@@ -127,7 +127,7 @@ fn a_sample_that_cannot_be_repaired_leads_to_the_other_containers() {
     let watcher = Watcher::start(&host, "/run/conf");
     watcher.wait_for("repaired 2 connections");
 
-    // Neither change wakes the watcher.
+    // Only the last change wakes the watcher, which then checks the sample.
     sample.run("ip link delete eth0");
     host.run("rm /run/cnm-dns/networks/web");
     host.run("sysctl -w net.ipv4.ip_forward=0");

@@ -88,7 +88,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
                 schedule.next_full = start + SAMPLE_INTERVAL;
             }
         }
-        // From here on, each repair follows an event, and names its cause.
+        // Not earlier: the first round repairs damage without knowing its cause.
         if std::mem::take(&mut is_first_round) {
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
         }

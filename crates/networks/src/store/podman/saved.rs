@@ -36,8 +36,8 @@ pub(crate) fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
     files.map(|file| (file.clone(), read(&file))).collect()
 }
 
-/// The size and the modification time of the directories and of each network's file. A directory shows a network that
-/// has come and gone, and a file that podman has written it after creating it empty.
+/// The size and the modification time of podman's directories and of each network's file. The directory changes even
+/// if a network is created and removed between two calls. The file changes when podman writes it after its creation.
 pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
     paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));
