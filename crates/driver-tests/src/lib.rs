@@ -1,13 +1,13 @@
 //! The tests that every driver and every chained plugin must pass. They run on the fake kernel and need no root.
 //!
-//! A plugin has two test programs:
+//! A plugin has two kinds of tests in `tests/driver_tests`:
 //!
-//! - `tests/golden.rs` compares what the plugin describes with files, see [`golden`].
-//! - `tests/driver_tests` runs ADD, DEL, CHECK and GC on a [`TestHost`]. Calls of the kernel and of the IPAM plugin
-//!   fail, the process is killed after a call, commands are repeated, and two processes run at the same time. After DEL
-//!   or GC, the state must be as before ADD.
+//! - `golden.rs` compares what the plugin describes with files, see [`golden`].
+//! - `main.rs` runs ADD, DEL, CHECK and GC on a [`TestHost`]. Calls of the kernel and of the IPAM plugin fail, the
+//!   process is killed after a call, commands are repeated, and two processes run at the same time. After DEL or GC,
+//!   the state must be as before ADD.
 //!
-//! The second one needs a [`TestSetup`] with the plugin's type and configurations, and a macro that creates the tests:
+//! The second kind needs a [`TestSetup`] with the plugin's type and configurations, and a macro that creates the tests:
 //!
 //! ```ignore
 //! #[derive(Debug, Clone)]

@@ -5,6 +5,7 @@
 mod cases;
 mod check;
 mod gc;
+mod golden;
 
 use bridge::Bridge;
 use driver_tests::{Case, TestSetup, TestedDriver};

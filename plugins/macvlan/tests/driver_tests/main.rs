@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
 mod check;
+mod golden;
 mod host_links;
 
 use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6};

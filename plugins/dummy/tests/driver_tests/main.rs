@@ -1,5 +1,7 @@
 //! Tests of `dummy` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
 
+mod golden;
+
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedDriver, V4, V6, check_reports_every_tamper, link_named, owner,
     repair_restores_every_tamper,

@@ -1,5 +1,7 @@
 //! Tests of `tuning` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
 
+mod golden;
+
 use cni::{AddResult, Attachment, Command};
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named,

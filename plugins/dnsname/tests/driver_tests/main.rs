@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod golden;
+
 use dnsname::DnsName;
 use driver_tests::{
     CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, V4, V6, check_reports_every_tamper,

@@ -1,5 +1,7 @@
 //! Tests of `tap` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
 
+mod golden;
+
 use driver_tests::{
     Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, check_reports_every_tamper, link_named, owner,
     repair_restores_every_tamper,

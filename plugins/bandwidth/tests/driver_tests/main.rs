@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod golden;
+
 use bandwidth::Limiter;
 use cni::{AddResult, Attachment, Command};
 use driver_tests::{

@@ -1,7 +1,5 @@
 //! Compares what the plugin describes with the files in `tests/golden`, see `driver_tests::golden`.
 
-#![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
-
 use std::cell::RefCell;
 use std::path::Path;
 

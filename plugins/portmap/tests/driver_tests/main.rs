@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod golden;
+
 use std::cell::RefCell;
 
 use cni::{AddResult, Command};

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod golden;
+
 use driver_tests::{
     CONTAINER, Case, DUAL, DelInput, L2, Tamper, TestSetup, TestedDriver, V4, check_reports_every_tamper, link_named,
     owner, repair_restores_every_tamper,
