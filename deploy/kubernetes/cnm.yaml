@@ -64,7 +64,7 @@ spec:
 
       initContainers:
       - name: install
-        image: localhost/cnm:0.2.0
+        image: localhost/cnm:0.3.0
         args: [install, /opt/cni/bin]
         securityContext:
           readOnlyRootFilesystem: true
@@ -76,7 +76,7 @@ spec:
       containers:
       # Talks to the API and to the other nodes.
       - name: agent
-        image: localhost/cnm:0.2.0
+        image: localhost/cnm:0.3.0
         args: [agent]
         env:
         # The --cluster-cidr of kube-controller-manager. For dual stack: 10.244.0.0/16,fd00:244::/56
@@ -104,7 +104,7 @@ spec:
 
       # Creates the network of a node without pods, and restores deleted rules. It listens on no port.
       - name: network
-        image: localhost/cnm:0.2.0
+        image: localhost/cnm:0.3.0
         args: [network]
         startupProbe:
           exec:
