@@ -1,5 +1,7 @@
 //! The real firewalld, with a D-Bus daemon, in the namespaces of a host.
 
+use nix::sys::signal::Signal;
+
 use crate::{Host, Running, eventually};
 
 const BUS: &str = r#"<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_socket</listen>
@@ -9,7 +11,7 @@ const BUS: &str = r#"<busconfig><type>system</type><listen>unix:path=/run/dbus/s
 /// firewalld on a host. It ends when this value is dropped.
 #[derive(Debug)]
 pub struct Firewalld {
-    _firewalld: Running,
+    daemon: Running,
     _bus: Running,
 }
 
@@ -34,7 +36,12 @@ impl Firewalld {
         });
         let firewalld = host.start("firewalld", &["--nofork", "--nopid"]);
         Self::wait(host);
-        Self { _firewalld: firewalld, _bus: bus }
+        Self { daemon: firewalld, _bus: bus }
+    }
+
+    /// Sends it a signal.
+    pub fn signal(&self, signal: Signal) {
+        self.daemon.signal(signal);
     }
 
     /// Waits until firewalld has created its rules.

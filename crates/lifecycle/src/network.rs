@@ -23,8 +23,15 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
         return Ok(());
     }
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    let kernel = lock.kernel();
-    if has_endpoint(kernel, name, &network.endpoint_links)? { Ok(()) } else { delete_shared(kernel, name, network) }
+    if has_endpoint(lock.kernel(), name, &network.endpoint_links)? {
+        return Ok(());
+    }
+
+    let mut failures = Failures::default();
+    failures.add(delete_shared(lock.kernel(), name, network));
+    drop(lock);
+    failures.add(kernel.firewall().remove_from_zones());
+    failures.into_result()
 }
 
 /// Whether the network may have an endpoint on this host.

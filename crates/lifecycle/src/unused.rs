@@ -49,7 +49,14 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
     // An ADD of an overlay or macvlan network holds this lock until its endpoint can be seen.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    let kernel = lock.kernel();
+    let links = delete_under_lock(lock.kernel(), network)?;
+    drop(lock);
+    kernel.firewall().remove_from_zones()?;
+    Ok(links)
+}
+
+/// The part of [`delete_unused_links`] that needs the host lock.
+fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {
         // DEL of the last endpoint has kept them if the network stays without one.

@@ -242,6 +242,15 @@ pub trait Firewall {
     /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
+    /// Completes [`Firewall::install`]: adds the subnets to their zone of firewalld. The caller does not hold the host
+    /// lock, because firewalld can be slow.
+    ///
+    /// # Errors
+    /// When firewalld refuses a subnet, or does not answer.
+    fn add_to_zones(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
+
     /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and
     /// none if the network [has outdated rules](Firewall::has_outdated_rules).
     ///
@@ -267,6 +276,15 @@ pub trait Firewall {
     /// # Errors
     /// What could not be deleted, after everything was tried.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
+
+    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes unused subnets from their zone of
+    /// firewalld. The caller does not hold the host lock.
+    ///
+    /// # Errors
+    /// What could not be removed, after everything was tried.
+    fn remove_from_zones(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
 
     /// GC: deletes the rules of one plugin that belong to attachments of `network` which are not `valid`.
     ///

@@ -71,36 +71,38 @@ impl fmt::Display for Member {
     }
 }
 
+/// The members that an installation needs in a zone.
+#[derive(Debug)]
+pub(crate) struct ZoneMembers {
+    pub(crate) zone: String,
+    /// The handle of firewalld's table.
+    pub(crate) handle: u64,
+    pub(crate) members: Vec<Member>,
+}
+
 /// Whether firewalld has refused a call with one of these error codes.
 fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
 }
 
-/// Adds members to a zone. It is no error if they are in it already, or if the administrator has put them into another.
-pub(crate) fn add(zone: &str, members: &[Member]) -> Result<(), KernelError> {
-    for member in members {
-        match member.call("add", Some(zone)) {
-            Err(error) if !has_code(&error, &["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
-                return Err(KernelError { what: format!("firewalld failed to add {member} to {zone} zone"), ..error });
-            }
-            Ok(_) | Err(_) => {}
+/// Adds a member to a zone. It is no error if it is in it already, or if the administrator has put it into another.
+pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
+    match member.call("add", Some(zone)) {
+        Err(error) if !has_code(&error, &["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
+            Err(KernelError { what: format!("firewalld failed to add {member} to {zone} zone"), ..error })
         }
+        Ok(_) | Err(_) => Ok(()),
     }
-    Ok(())
 }
 
-/// Removes members from a zone, or from any if `zone` is empty. It is no error if they are not in it.
-pub(crate) fn remove(zone: &str, members: &[Member]) -> Result<(), KernelError> {
-    for member in members {
-        match member.call("remove", Some(zone)) {
-            Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT"]) => {
-                let what = format!("firewalld failed to remove {member} from its zone");
-                return Err(KernelError { what, ..error });
-            }
-            Ok(_) | Err(_) => {}
+/// Removes a member from a zone, or from any if `zone` is empty. It is no error if it is not in it.
+pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
+    match member.call("remove", Some(zone)) {
+        Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT"]) => {
+            Err(KernelError { what: format!("firewalld failed to remove {member} from its zone"), ..error })
         }
+        Ok(_) | Err(_) => Ok(()),
     }
-    Ok(())
 }
 
 /// Describes which members are neither in the zone, nor in another one.

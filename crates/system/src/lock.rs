@@ -20,7 +20,7 @@ const HOST_LOCK: &str = "/run/cnm.lock";
 /// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
 const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to
-/// it. Each network has one byte, which is locked.
+/// it. Each network has one byte, which is locked, and so has each member of a zone of firewalld.
 const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -120,6 +120,33 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
     open_and_lock(NETWORK_LOCKS, Lock::Byte(byte_offset(network_group(name).into()), mode))
+}
+
+/// Locks a subnet or an interface while it is added to a zone of firewalld, or removed from it. The lock is released
+/// when the returned file is closed.
+///
+/// # Errors
+/// If another process holds the lock for more than 30 seconds.
+pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
+    open_and_lock(NETWORK_LOCKS, zone_member_lock(name))
+}
+
+/// Like [`lock_zone_member`], but returns `None` at once if another process holds the lock.
+///
+/// # Errors
+/// If the file cannot be opened.
+pub fn try_lock_zone_member(name: &str) -> Result<Option<File>, KernelError> {
+    let file = open(NETWORK_LOCKS)?;
+    match zone_member_lock(name).try_take(&file) {
+        Ok(()) => Ok(Some(file)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+        Err(error) => Err(KernelError::io(format!("lock {NETWORK_LOCKS}"), &error)),
+    }
+}
+
+fn zone_member_lock(name: &str) -> Lock {
+    // No network has a space in its name.
+    Lock::Byte(byte_offset(network_group(&format!("zone {name}")).into()), LockMode::Exclusive)
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.

@@ -38,7 +38,9 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     }
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
     let mut lock = HostLock::take(kernel, mode)?;
-    Ok(lock.kernel().firewall().install(owner, intents)?)
+    lock.kernel().firewall().install(owner, intents)?;
+    drop(lock);
+    Ok(kernel.firewall().add_to_zones()?)
 }
 
 /// Compares the firewall's part with what is installed.

@@ -83,7 +83,7 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Installs what iptables needs. nftables and firewalld are complete already.
+    /// Installs what iptables needs. nftables is complete already.
     pub(super) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
@@ -92,7 +92,7 @@ impl HostFirewall {
                 ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let table = nft.ask(&[ASK_FIREWALLD])?.answers;
                 self.restore_in_other_tables(&required.accepts())?;
-                self.add_to_zone(intents, &required.accepts(), table.first())?;
+                self.plan_zone(intents, &required.accepts(), table.first());
             }
         }
         Ok(())
@@ -182,30 +182,31 @@ impl HostFirewall {
         select: Select<'_>,
     ) -> Result<(), KernelError> {
         let mut errors = Errors::default();
-        let has_addresses = !known.is_empty() && self.has_firewalld();
-        if !has_elements && !has_addresses && programs.is_empty() {
-            return Ok(());
+        if has_elements || !programs.is_empty() {
+            let _lock = lock_host(LockMode::Exclusive)?;
+            errors.add(iptables::remove(self.nft()?, programs, known, select));
+            if let Some(nft) = self.nft()?.filter(|_| has_elements) {
+                errors.add(ruleset::delete_users(nft, select, delete_accepts));
+            }
         }
-        let _lock = lock_host(LockMode::Exclusive)?;
-        errors.add(iptables::remove(self.nft()?, programs, known, select));
+
         if let Some(nft) = self.nft()?.filter(|_| has_elements) {
-            errors.add(ruleset::delete_users(nft, select, delete_accepts));
+            errors.add(zones::remove_leaving(nft, None));
             if errors.is_empty() {
                 // These elements are deleted last, so the next call finds what could not be deleted.
                 errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
             }
         }
-        if has_addresses {
-            errors.add(zones::remove_single(self.nft()?, &known[0].zone, single_addresses(known)));
+        if !known.is_empty() && self.has_firewalld() {
+            errors.add(zones::remove_single(self.nft()?, &known[0].zone, &single_addresses(known)));
         }
         errors.into_result()
     }
 }
 
-/// Deletes the accept rules of subnets that no network uses from iptables and firewalld. Returns the steps for
-/// nf_tables.
+/// Deletes the accept rules of subnets that no network uses from iptables. Returns the steps for nf_tables.
 pub(super) fn delete_accepts(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = accept::delete(nft, accepts)?;
-    steps.extend(zones::remove(nft, accepts)?);
+    steps.extend(zones::plan_leaving(nft, accepts)?);
     Ok(steps)
 }

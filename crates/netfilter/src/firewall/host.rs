@@ -4,6 +4,7 @@ use model::errno::{ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner};
 
 use crate::conntrack::IsOwnAddress;
+use crate::firewalld::ZoneMembers;
 use crate::forward_accept::ForwardAccept;
 use crate::iptables::{accept, programs};
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
@@ -21,6 +22,8 @@ pub struct HostFirewall {
     has_modules: Option<Result<(), KernelError>>,
     /// Somebody has removed a subnet from its zone of firewalld.
     pub(super) has_left_zone: bool,
+    /// What the last installation needs in firewalld, which is called after the host lock is released.
+    pub(super) planned_members: Vec<ZoneMembers>,
     /// A comparison has found differences. Then the installation looks at what ADD takes for granted.
     pub(super) has_differences: bool,
     pub(super) is_own_address: IsOwnAddress,
@@ -48,6 +51,7 @@ impl HostFirewall {
             versions: Vec::new(),
             has_modules: None,
             has_left_zone: false,
+            planned_members: Vec::new(),
             has_differences: false,
             is_own_address,
             has_firewalld: None,
@@ -145,7 +149,10 @@ impl HostFirewall {
         let has_new_chains = result.map_err(|error| explain(error, nft))?;
         self.restore_in_other_tables(&accepts)?;
         accept::create_in_legacy(&accepts, admin, has_new_chains)?;
-        if accepts.is_empty() { Ok(()) } else { self.add_to_zone(intents, &accepts, firewalld.as_ref()) }
+        if !accepts.is_empty() {
+            self.plan_zone(intents, &accepts, firewalld.as_ref());
+        }
+        Ok(())
     }
 
     /// Creates the accept rules that other tables have lost, or need for a new chain. ADD creates them only for a new

@@ -44,6 +44,7 @@ impl Firewall for HostFirewall {
 
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         self.upgrade()?;
+        self.planned_members.clear();
         let intents = &self.with_backends(intents);
         self.install_nftables(owner, intents)?;
         if has_vxlan(intents) {
@@ -53,6 +54,10 @@ impl Firewall for HostFirewall {
         self.install_forwarding(owner, intents)?;
         let masqueraded = masqueraded(intents, |backend| backend == Backend::Iptables);
         if masqueraded.addresses.is_empty() { Ok(()) } else { masquerade::install(self.nft()?, owner, &masqueraded) }
+    }
+
+    fn add_to_zones(&mut self) -> Result<(), KernelError> {
+        self.add_planned_members()
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
@@ -116,6 +121,10 @@ impl Firewall for HostFirewall {
         vxlan_senders::delete(nft, network)
     }
 
+    fn remove_from_zones(&mut self) -> Result<(), KernelError> {
+        self.nft()?.map_or(Ok(()), |nft| zones::remove_leaving(nft, None))
+    }
+
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
         self.upgrade()?;
         let tags: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
@@ -127,6 +136,7 @@ impl Firewall for HostFirewall {
                 if let Some(nft) = &mut nft {
                     errors.add(nft.once_per_generation("upgrade", upgrade::upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, accepting::delete_accepts));
+                    errors.add(zones::remove_leaving(nft, None));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
                 errors.add(masquerade::remove_invalid(nft, network, &|id| containers.contains(id)));

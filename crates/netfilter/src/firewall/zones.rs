@@ -1,14 +1,17 @@
 //! The subnets of networks in the zones of firewalld, which drops what belongs to none of them.
 //!
 //! A call of firewalld takes longer than the rest of an ADD, so it is called once for each subnet, and again after
-//! firewalld was reloaded.
+//! firewalld was reloaded. It can take many seconds, so it is never called under the host lock. Each member of a zone
+//! has a lock of its own instead.
 
 use std::collections::BTreeSet;
 
 use model::{ForwardingBackend, Intent, KernelError, ingress_addresses};
+use system::lock::{lock_zone_member, try_lock_zone_member};
 
+use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
-use crate::firewalld::{self, Member};
+use crate::firewalld::{self, Member, ZoneMembers};
 use crate::forward_accept::ForwardAccept;
 use crate::nftables::forwarding::{ZONED, existing_accepts, zoned_element};
 use crate::nftables::other_tables::ASK_FIREWALLD;
@@ -19,6 +22,12 @@ use crate::wire::{Answer, Element, Nft, Question, Step};
 const ZONE: &str = "trusted";
 /// The comment of an element of [`ZONED`] is this and the zone. Those of 22bfaad have none.
 const ZONE_COMMENT: &str = "zone ";
+/// The comment of an element whose member must still be removed from its zone is this, the member and the zone.
+const LEAVING_COMMENT: &str = "leaving ";
+/// The bit that such an element has in the handle of its key, so that ADD does not find it.
+const LEAVING_HANDLE: u32 = 1 << 31;
+/// How many members are locked at a time. Each lock is a file descriptor.
+const MAX_LOCKS: usize = 64;
 
 /// What firewalld has said about subnets. Each change of its zones is a change of its table.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
@@ -54,37 +63,32 @@ fn filters_bridged_packets() -> bool {
 }
 
 impl HostFirewall {
-    /// Adds the subnets to the zone, if firewalld has not got them yet. `table` is the answer to [`ASK_FIREWALLD`].
-    pub(super) fn add_to_zone(
-        &mut self,
-        intents: &[Intent],
-        accepts: &[ForwardAccept],
-        table: Option<&Answer>,
-    ) -> Result<(), KernelError> {
+    /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the answer to [`ASK_FIREWALLD`].
+    pub(super) fn plan_zone(&mut self, intents: &[Intent], accepts: &[ForwardAccept], table: Option<&Answer>) {
         let (zone, is_demanded) = zone(intents);
         // Without a table, firewalld uses iptables.
-        let handle = match table.and_then(Answer::table) {
-            Some(handle) => handle,
-            None if is_demanded => 0,
-            None => return Ok(()),
-        };
-        let has_left_zone = self.has_left_zone;
-        let nft = self.required_nft()?;
-        let members = members(accepts);
-        let element = |member| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, member) };
-        let elements: Vec<Element> = members.iter().map(element).collect();
-        let known = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
-        let new = members.into_iter().zip(elements).zip(known).filter(|(_, known)| has_left_zone || !known.exists());
-        let (new, elements): (Vec<Member>, Vec<Element>) = new.map(|(new, _)| new).unzip();
-        if new.is_empty() {
-            return Ok(());
+        if let Some(handle) = table.and_then(Answer::table).or(is_demanded.then_some(0)) {
+            self.planned_members.push(ZoneMembers { zone: zone.to_owned(), handle, members: members(accepts) });
         }
-        firewalld::add(zone, &new)?;
-        nft.transact(|nft| {
-            let known = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
-            let new = elements.iter().zip(known).filter(|(_, known)| !known.exists());
-            Ok((None, new.map(|(element, _)| Step::AddElement(element.clone())).collect()))
-        })
+    }
+
+    /// Adds the subnets of the last installation to their zone, if firewalld has not got them yet.
+    pub(super) fn add_planned_members(&mut self) -> Result<(), KernelError> {
+        let has_left_zone = self.has_left_zone;
+        for ZoneMembers { zone, handle, members } in std::mem::take(&mut self.planned_members) {
+            let nft = self.required_nft()?;
+            let element =
+                |member| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, member) };
+            let elements: Vec<Element> = members.iter().map(element).collect();
+            let answers = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
+
+            for ((member, element), answer) in members.iter().zip(&elements).zip(answers) {
+                if has_left_zone || !answer.exists() {
+                    add_member(nft, &zone, member, element)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// One sentence for each subnet that is not in the zone.
@@ -116,12 +120,42 @@ impl HostFirewall {
     }
 }
 
+/// Adds a member to a zone, and its element to [`ZONED`].
+fn add_member(nft: &mut Nft, zone: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
+    let lock = lock_zone_member(&member.name())?;
+    firewalld::add(zone, member)?;
+
+    let mut is_needed = true;
+    nft.transact(|nft| {
+        let generation = nft.generation()?;
+        let mut elements = nft.elements(&[&ZONED])?;
+        elements.retain(|other| is_of(other, member));
+        // During a REPAIR, a DEL can delete the accept rules while firewalld works.
+        is_needed = members(&existing_accepts(nft)?).contains(member);
+        let new = if is_needed { element.clone() } else { leaving_element(element, member) };
+
+        let is_new = elements.iter().all(|other| other.key != new.key);
+        elements.retain(|other| is_needed && parse_leaving(other).is_some());
+        let steps = elements.into_iter().map(Step::DeleteElement).chain(is_new.then_some(Step::AddElement(new)));
+        Ok((Some(generation), steps.collect()))
+    })?;
+    drop(lock);
+
+    // A DEL leaves a locked member to the holder of the lock.
+    remove_leaving(nft, Some(member))
+}
+
 /// Removes addresses from a zone of firewalld that the reference plugin may have added, but not those that another
 /// attachment has.
-pub(super) fn remove_single(nft: Option<&mut Nft>, zone: &str, mut addresses: Vec<Member>) -> Result<(), KernelError> {
-    let known = nft.map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
-    addresses.retain(|address| !known.iter().any(|element| is_of(element, address)));
-    firewalld::remove(zone, &addresses)
+pub(super) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
+    for address in addresses {
+        let _lock = lock_zone_member(&address.name())?;
+        let elements = nft.as_mut().map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
+        if !elements.iter().any(|element| is_of(element, address)) {
+            firewalld::remove(zone, address)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether an element of [`ZONED`] is for the member.
@@ -129,25 +163,77 @@ fn is_of(element: &Element, member: &Member) -> bool {
     element.key[4..] == zoned_element(0, member).key[4..]
 }
 
-/// Removes the members of deleted accept rules from their zones. Returns the steps that delete what we know of them.
-pub(super) fn remove(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let (mut known, leaving) = (nft.elements(&[&ZONED])?, members(accepts));
-    known.retain(|element| leaving.iter().any(|member| is_of(element, member)));
-    if !known.is_empty() {
-        // Another network may have the same subnet, on another bridge or by another backend.
-        let mut others = existing_accepts(nft)?;
-        others.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
-        let staying = members(&others);
-        known.retain(|element| !staying.iter().any(|member| is_of(element, member)));
+/// The element that replaces `element` until its member is removed from the zone.
+fn leaving_element(element: &Element, member: &Member) -> Element {
+    let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
+    let zone = element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default();
+    let comment = format!("{LEAVING_COMMENT}{} {zone}", member.name());
+    Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
+}
+
+/// The member and the zone of a [`leaving_element`].
+fn parse_leaving(element: &Element) -> Option<(Member, &str)> {
+    let (name, zone) = element.comment.strip_prefix(LEAVING_COMMENT)?.split_once(' ')?;
+    Some((name.parse().map_or_else(|_| Member::Interface(name.to_owned()), Member::Source), zone))
+}
+
+/// The steps that mark the members of deleted accept rules as leaving. They are a part of the transaction that deletes
+/// the rules, so [`remove_leaving`] finds the members also after SIGKILL.
+pub(super) fn plan_leaving(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+    let (elements, mut leaving) = (nft.elements(&[&ZONED])?, BTreeSet::from_iter(members(accepts)));
+    leaving.retain(|member| elements.iter().any(|element| is_of(element, member)));
+    if leaving.is_empty() {
+        return Ok(Vec::new());
     }
 
-    if !known.is_empty() && firewalld::is_running() {
-        for member in &leaving {
-            let elements = known.iter().filter(|element| is_of(element, member));
-            let zones: BTreeSet<&str> =
-                elements.map(|element| element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()).collect();
-            zones.into_iter().try_for_each(|zone| firewalld::remove(zone, std::slice::from_ref(member)))?;
+    // Another network may have the same subnet, on another bridge or by another backend.
+    let mut others = existing_accepts(nft)?;
+    others.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
+    let staying = members(&others);
+
+    let mut steps = Vec::new();
+    for member in leaving.iter().filter(|member| !staying.contains(member)) {
+        for element in elements.iter().filter(|element| is_of(element, member) && parse_leaving(element).is_none()) {
+            let new = leaving_element(element, member);
+            steps.push(Step::DeleteElement(element.clone()));
+            steps.extend(elements.iter().all(|other| other.key != new.key).then_some(Step::AddElement(new)));
         }
     }
-    Ok(known.into_iter().map(Step::DeleteElement).collect())
+    Ok(steps)
+}
+
+/// Removes the leaving members from their zones: all, or only one. Those that another process has locked are left to it.
+pub(super) fn remove_leaving(nft: &mut Nft, only: Option<&Member>) -> Result<(), KernelError> {
+    let elements = nft.elements(&[&ZONED])?;
+    let members: BTreeSet<Member> = elements.iter().filter_map(parse_leaving).map(|(member, _)| member).collect();
+
+    let members: Vec<Member> = members.into_iter().filter(|member| only.is_none_or(|only| only == member)).collect();
+
+    let mut errors = Errors::default();
+    for members in members.chunks(MAX_LOCKS) {
+        // All are locked before the first call. Otherwise the DEL of another network would take one, and wait, too.
+        let locks: Vec<_> = members.iter().map(|member| try_lock_zone_member(&member.name())).collect();
+        for (member, lock) in members.iter().zip(locks) {
+            if let Some(Some(_lock)) = errors.take(lock) {
+                errors.add(remove_member(nft, member));
+            }
+        }
+    }
+    errors.into_result()
+}
+
+/// Removes a member from its zones if it is still leaving, and deletes its elements. The caller has its lock.
+fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
+    let list = |nft: &mut Nft| -> Result<Vec<Element>, KernelError> {
+        let mut elements = nft.elements(&[&ZONED])?;
+        elements.retain(|element| is_of(element, member) && parse_leaving(element).is_some());
+        Ok(elements)
+    };
+
+    let elements = list(nft)?;
+    let zones: BTreeSet<&str> = elements.iter().filter_map(parse_leaving).map(|(_, zone)| zone).collect();
+    if !zones.is_empty() && firewalld::is_running() {
+        zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?;
+    }
+    nft.transact(|nft| Ok((None, list(nft)?.into_iter().map(Step::DeleteElement).collect())))
 }

@@ -1,7 +1,7 @@
 //! The calls to firewalld over D-Bus. A script replaces `busctl`: it records the calls, and answers as firewalld
 //! does. `tests/tests/firewall` has tests with the real firewalld.
 
-use model::{Firewall, ForwardingBackend, Ingress, Intent, Owner, PluginRules};
+use model::{Firewall, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
 use netfilter::HostFirewall;
 
 use crate::forwarding::forward;
@@ -51,6 +51,18 @@ fn intents(backend: ForwardingBackend, shared: bool) -> [Intent; 1] {
     [forward(3, backend, Ingress::Open, shared)]
 }
 
+/// Both steps of an installation.
+fn install(firewall: &mut HostFirewall, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    firewall.install(owner, intents)?;
+    firewall.add_to_zones()
+}
+
+/// Both steps of the last DEL.
+fn remove_shared(firewall: &mut HostFirewall, network: &str) {
+    firewall.remove_shared(network).unwrap();
+    firewall.remove_from_zones().unwrap();
+}
+
 #[test]
 fn subnets_are_in_the_zone_until_the_last_attachment_is_deleted() {
     in_namespace(|| {
@@ -59,15 +71,15 @@ fn subnets_are_in_the_zone_until_the_last_attachment_is_deleted() {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         firewall.can_forward(ForwardingBackend::Firewalld).unwrap();
         calls();
-        firewall.install(&owner("a"), &intents).unwrap();
+        install(&mut firewall, &owner("a"), &intents).unwrap();
         assert_eq!(calls(), Vec::<String>::new(), "firewalld has no table");
         let added = ["addSource ss trusted 10.1.2.0/24", "addSource ss trusted fd00:1::/64"];
         // When firewalld is reloaded, it creates its table again and forgets the subnets.
         for _ in 0..2 {
             run("nft 'add table inet firewalld; delete table inet firewalld; add table inet firewalld'");
-            firewall.install(&owner("b"), &intents).unwrap();
+            install(&mut firewall, &owner("b"), &intents).unwrap();
             assert_eq!(calls(), added);
-            firewall.install(&owner("c"), &intents).unwrap();
+            install(&mut firewall, &owner("c"), &intents).unwrap();
             assert_eq!(calls(), Vec::<String>::new());
         }
         assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
@@ -77,10 +89,55 @@ fn subnets_are_in_the_zone_until_the_last_attachment_is_deleted() {
             ["the address 10.1.2.0/24 is not in firewalld's zone trusted"]
         );
         calls();
-        firewall.remove_shared("web").unwrap();
+        remove_shared(&mut firewall, "web");
         let removed = ["removeSource ss trusted 10.1.2.0/24", "removeSource ss trusted fd00:1::/64"];
-        assert_eq!(calls()[1..], removed);
+        assert_eq!(Vec::from_iter(calls().into_iter().filter(|call| call.contains("Source"))), removed);
         assert!(!ruleset().contains("10.1.2."), "{}", ruleset());
+    });
+}
+
+/// A DEL is killed after it has deleted the rules, before or after firewalld has removed the subnet.
+#[test]
+fn the_next_del_or_add_completes_a_killed_del() {
+    for (is_removed, is_followed_by_add) in [(false, false), (false, true), (true, false), (true, true)] {
+        in_namespace(move || {
+            start(true);
+            run("nft add table inet firewalld");
+            let intents = intents(ForwardingBackend::Auto, true);
+            let mut killed = HostFirewall::new(linux::is_own_address);
+            install(&mut killed, &owner("a"), &intents).unwrap();
+            calls();
+            killed.remove_shared("web").unwrap();
+            assert_eq!(calls(), Vec::<String>::new(), "the caller holds the host lock");
+            if is_removed {
+                run("rm /run/zone/*");
+            }
+
+            let mut next = HostFirewall::new(linux::is_own_address);
+            if is_followed_by_add {
+                install(&mut next, &owner("b"), &intents).unwrap();
+                remove_shared(&mut next, "another");
+                assert_eq!(run("ls /run/zone"), "10.1.2.0_24\nfd00:1::_64\n");
+            }
+            remove_shared(&mut next, "web");
+            assert_eq!(run("ls /run/zone"), "");
+            assert!(!ruleset().contains("trusted"), "{}", ruleset());
+        });
+    }
+}
+
+#[test]
+fn a_repair_that_the_last_del_overtakes_leaves_no_subnet_in_the_zone() {
+    in_namespace(|| {
+        start(true);
+        run("nft add table inet firewalld");
+        let mut repair = HostFirewall::new(linux::is_own_address);
+        repair.install(&owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
+        remove_shared(&mut HostFirewall::new(linux::is_own_address), "web");
+
+        repair.add_to_zones().unwrap();
+        assert_eq!(run("ls /run/zone"), "");
+        assert!(!ruleset().contains("trusted"), "{}", ruleset());
     });
 }
 
@@ -91,11 +148,11 @@ fn a_subnet_stays_in_the_zone_that_the_administrator_has_chosen() {
         run("nft add table inet firewalld && echo internal >/run/zone/10.1.2.0_24");
         let intents = intents(ForwardingBackend::Auto, true);
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &intents).unwrap();
+        install(&mut firewall, &owner("a"), &intents).unwrap();
         assert_eq!(run("cat /run/zone/*"), "internal\ntrusted\n");
         assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
 
-        firewall.remove_shared("web").unwrap();
+        remove_shared(&mut firewall, "web");
         assert_eq!(run("grep -r . /run/zone"), "/run/zone/10.1.2.0_24:internal\n");
     });
 }
@@ -108,11 +165,11 @@ fn a_subnet_of_two_networks_is_in_the_zone_until_both_are_deleted() {
         run("nft add table inet firewalld");
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for (network, backend) in [("web", ForwardingBackend::Nftables), ("db", ForwardingBackend::Iptables)] {
-            firewall.install(&Owner::new(network, "c0ffee", "eth0"), &intents(backend, true)).unwrap();
+            install(&mut firewall, &Owner::new(network, "c0ffee", "eth0"), &intents(backend, true)).unwrap();
         }
-        firewall.remove_shared("web").unwrap();
+        remove_shared(&mut firewall, "web");
         assert_eq!(run("ls /run/zone"), "10.1.2.0_24\nfd00:1::_64\n");
-        firewall.remove_shared("db").unwrap();
+        remove_shared(&mut firewall, "db");
         assert_eq!(run("ls /run/zone"), "");
     });
 }
@@ -124,13 +181,13 @@ fn an_error_of_firewalld_names_the_address_and_the_next_del_tries_again() {
         let intents = intents(ForwardingBackend::Firewalld, false);
         let mut firewall = HostFirewall::new(linux::is_own_address);
         std::fs::write("/run/refuse", "INVALID_ZONE: trusted").unwrap();
-        let error = firewall.install(&owner("a"), &intents).unwrap_err().to_string();
+        let error = install(&mut firewall, &owner("a"), &intents).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to add the address 10.1.2.3/32 to trusted zone"), "{error}");
         assert!(error.contains("D-Bus: ") && error.contains("INVALID_ZONE"), "{error}");
         let error = firewall.compare(&owner("a"), &intents).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to look up the address 10.1.2.3/32"), "{error}");
         run("rm /run/refuse");
-        firewall.install(&owner("a"), &intents).unwrap();
+        install(&mut firewall, &owner("a"), &intents).unwrap();
         std::fs::write("/run/refuse", "INVALID_ZONE: trusted").unwrap();
         let error = firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to remove the address 10.1.2.3/32 from its zone"), "{error}");
@@ -150,7 +207,7 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
         run("touch /run/zone/10.1.2.3_32 /run/zone/fd00:1::3_128");
         firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "");
-        firewall.install(&owner("b"), &known).unwrap();
+        install(&mut firewall, &owner("b"), &known).unwrap();
         firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "10.1.2.3_32\nfd00:1::3_128\n", "b has the address now");
         calls();
@@ -201,7 +258,7 @@ fn firewalld_must_be_on_the_bus_and_busctl_is_only_started_if_there_is_one() {
         assert!(refused().to_string().contains("systemctl start firewalld"), "{}", refused());
         assert_eq!(calls(), Vec::<String>::new());
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
+        install(&mut firewall, &owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
         assert_eq!(calls(), Vec::<String>::new());
     });
 }

@@ -1,20 +1,21 @@
 //! The backend firewalld. firewalld and a D-Bus daemon run in the test's namespaces.
 
-use cnm_tests::{Host, OUTSIDE, Plugins};
+use cnm_tests::{Conf, Host, OUTSIDE, Plugins, eventually};
+use nix::sys::signal::Signal;
 
 use super::{NEWEST, assert_no_rules};
 use crate::{Network, addresses};
 
 /// A host on which firewalld runs.
 struct Firewalld {
-    _firewalld: cnm_tests::Firewalld,
+    daemon: cnm_tests::Firewalld,
     host: Host,
 }
 
 impl Firewalld {
     fn start() -> Self {
         let host = Host::new();
-        Self { _firewalld: cnm_tests::Firewalld::start(&host), host }
+        Self { daemon: cnm_tests::Firewalld::start(&host), host }
     }
 
     fn sources(&self, zone: &str) -> String {
@@ -126,4 +127,35 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
     assert_eq!(firewalld.sources("trusted"), "");
     host.check(&attached, &one).fails().assert_contains(&["is missing"]);
     network.del_without_prev_result(host, &one);
+}
+
+/// firewalld is stopped by a signal, while the first ADD and the last DEL of a network call it.
+#[test]
+fn a_call_that_waits_for_firewalld_blocks_no_other_network() {
+    let firewalld = Firewalld::start();
+    let host = &firewalld.host;
+    let (web, one) = (Network::new("web", 11), host.sandbox("one"));
+    let attached = web.firewall.clone().prev_result(&host.add(&web.bridge, &one).succeeds());
+    let (other, two) = (Conf::bridge("db").subnet("10.12.0.0/24").with_nat(), host.sandbox("two"));
+    host.add(&other, &two).succeeds();
+
+    let calls = [("ADD", &attached, "10.11.0.0/24 fd00:11::/64"), ("DEL", &web.bridge, "")];
+    for (command, conf, sources) in calls {
+        firewalld.daemon.signal(Signal::SIGSTOP);
+        let waiting = host.call(command, conf, &one).start();
+        eventually("the plugin calls firewalld", || {
+            let is_calling =
+                host.processes().iter().any(|(_, line)| line.contains("busctl") && line.contains("Source"));
+            is_calling.then_some(()).ok_or_else(String::new)
+        });
+
+        // DEL of the last endpoint takes the host lock exclusively.
+        host.del(&other, &two).succeeds_silently();
+        host.add(&other, &two).succeeds();
+        assert!(waiting.process().is_running(), "the other network has waited for {command}");
+
+        firewalld.daemon.signal(Signal::SIGCONT);
+        assert!(waiting.finish().status.success(), "{command}");
+        assert_eq!(firewalld.sources("trusted"), sources);
+    }
 }
