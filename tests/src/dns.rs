@@ -35,7 +35,8 @@ impl Drop for FakeDnsServer {
 /// How a query is sent.
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
-    Udp,
+    /// With this timeout.
+    Udp(Duration),
     Tcp,
 }
 
@@ -45,17 +46,21 @@ impl Namespace {
     /// # Errors
     /// If the server does not answer.
     pub fn resolve(&self, server: IpAddr, name: &str) -> Result<Vec<IpAddr>, String> {
-        self.resolve_at((server, PORT), name)
+        self.resolve_within(ANSWER, (server, PORT).into(), name)
     }
 
-    /// [`Namespace::resolve`] at another port than 53.
+    /// [`Namespace::resolve`] at any port, of a server that may be busy for many seconds.
     ///
     /// # Errors
     /// If the server does not answer.
-    pub fn resolve_at(&self, server: (IpAddr, u16), name: &str) -> Result<Vec<IpAddr>, String> {
+    pub fn resolve_patiently(&self, server: (IpAddr, u16), name: &str) -> Result<Vec<IpAddr>, String> {
+        self.resolve_within(4 * ANSWER, server.into(), name)
+    }
+
+    fn resolve_within(&self, timeout: Duration, server: SocketAddr, name: &str) -> Result<Vec<IpAddr>, String> {
         let mut found = Vec::new();
         for kind in [TYPE::A, TYPE::AAAA] {
-            found.extend(self.ask(server.into(), name, kind, Protocol::Udp)?.iter().filter_map(address));
+            found.extend(self.ask(server, name, kind, Protocol::Udp(timeout))?.iter().filter_map(address));
         }
         found.sort();
         Ok(found)
@@ -66,7 +71,7 @@ impl Namespace {
     /// # Errors
     /// If the server does not answer.
     pub fn resolve_in_order(&self, server: IpAddr, name: &str) -> Result<Vec<IpAddr>, String> {
-        let records = self.ask((server, PORT).into(), name, TYPE::A, Protocol::Udp)?;
+        let records = self.ask((server, PORT).into(), name, TYPE::A, Protocol::Udp(ANSWER))?;
         Ok(records.iter().filter_map(address).collect())
     }
 
@@ -94,7 +99,7 @@ impl Namespace {
                 digits.chars().rev().map(|digit| format!("{digit}.")).collect::<String>() + "ip6.arpa"
             }
         };
-        let records = self.ask((server, PORT).into(), &question, TYPE::PTR, Protocol::Udp)?;
+        let records = self.ask((server, PORT).into(), &question, TYPE::PTR, Protocol::Udp(ANSWER))?;
         let name = |record: &RData<'_>| if let RData::PTR(name) = record { Some(name.0.to_string()) } else { None };
         Ok(records.iter().filter_map(name).collect())
     }
@@ -107,7 +112,7 @@ impl Namespace {
         question.questions.push(Question::new(name.clone(), QTYPE::TYPE(kind), CLASS::IN.into(), false));
         let question = question.build_bytes_vec().map_err(|error| error.to_string())?;
         let answer = match by {
-            Protocol::Udp => self.ask_by_udp(server, &question),
+            Protocol::Udp(timeout) => self.ask_by_udp(server, &question, timeout),
             Protocol::Tcp => self.ask_by_tcp(server, &question),
         };
         let answer = answer.map_err(failed)?;
@@ -115,11 +120,11 @@ impl Namespace {
         Ok(packet.answers.into_iter().map(|record| record.rdata.into_owned()).collect())
     }
 
-    fn ask_by_udp(&self, server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    fn ask_by_udp(&self, server: SocketAddr, question: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
         let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = self.enter(|| UdpSocket::bind((any, 0)))?;
         socket.connect(server)?;
-        socket.set_read_timeout(Some(ANSWER))?;
+        socket.set_read_timeout(Some(timeout))?;
         socket.send(question)?;
         let mut buffer = vec![0; 4096];
         let length = socket.recv(&mut buffer)?;

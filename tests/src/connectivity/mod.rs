@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::{AddResult, Attachment, Chain, Host, Outcome, Plugins, Sandbox, UPLINK};
 pub use networks::{all_networks, first_port};
 pub use questions::Answers;
-pub use server::{NamedServer, ask, ask_again};
+pub use server::{NamedServer, ask, ask_patiently};
 pub use watch::watch_ports;
 
 /// The port on which each container answers, by TCP and UDP.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::connectivity::server::ask_again;
+use crate::connectivity::server::ask_patiently;
 use crate::connectivity::{Container, PORT, in_threads};
 use crate::{Host, Namespace, OUTSIDE, Sandbox, UPLINK};
 
@@ -51,7 +51,7 @@ impl Answers {
             })
             .collect();
         let answer = |question: Question<'_>| {
-            let answer = ask_again(question.from, question.target, question.udp);
+            let answer = ask_patiently(question.from, question.target, question.udp);
             ((question.network.to_owned(), question.text), hide_names(&answer, question.pair, &of_host))
         };
         Self(in_threads(THREADS, questions.collect(), answer).into_iter().collect())

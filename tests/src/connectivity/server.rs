@@ -83,23 +83,26 @@ fn serve(stop: &AtomicBool, name: &str, listener: &TcpListener, socket: &UdpSock
 /// Asks a [`NamedServer`], and returns its answer or why there is none.
 #[must_use]
 pub fn ask(from: &Namespace, target: SocketAddr, udp: bool) -> String {
+    ask_within(ANSWER, from, target, udp)
+}
+
+/// Like [`ask`], but waits twice as long: for many questions at once, which compete for the CPU.
+#[must_use]
+pub fn ask_patiently(from: &Namespace, target: SocketAddr, udp: bool) -> String {
+    ask_within(2 * ANSWER, from, target, udp)
+}
+
+fn ask_within(timeout: Duration, from: &Namespace, target: SocketAddr, udp: bool) -> String {
     let answer = if udp {
-        ask_by_udp(from, target)
+        ask_by_udp(from, target, timeout)
     } else {
-        connect(from, target, ANSWER).and_then(|mut one| exchange(&mut one))
+        connect(from, target, timeout).and_then(|mut one| exchange(&mut one))
     };
     answer.unwrap_or_else(|error| match error.raw_os_error() {
         // The time was over.
         None | Some(nix::libc::EAGAIN) => "no answer".into(),
         Some(_) => error.to_string(),
     })
-}
-
-/// Like [`ask`], but asks a second time if there is no answer. On a busy machine, one can be late.
-#[must_use]
-pub fn ask_again(from: &Namespace, target: SocketAddr, udp: bool) -> String {
-    let answer = ask(from, target, udp);
-    if answer == "no answer" { ask(from, target, udp) } else { answer }
 }
 
 /// Opens a connection that waits for an answer as long as `timeout`.
@@ -117,10 +120,10 @@ pub(super) fn exchange(client: &mut TcpStream) -> std::io::Result<String> {
     Ok(if length == 0 { "closed".into() } else { String::from_utf8_lossy(&buffer[..length]).into_owned() })
 }
 
-fn ask_by_udp(from: &Namespace, target: SocketAddr) -> std::io::Result<String> {
+fn ask_by_udp(from: &Namespace, target: SocketAddr, timeout: Duration) -> std::io::Result<String> {
     let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = from.enter(|| UdpSocket::bind(any))?;
-    socket.set_read_timeout(Some(ANSWER))?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.connect(target)?;
     socket.send(b"?")?;
     let mut buffer = [0; 128];

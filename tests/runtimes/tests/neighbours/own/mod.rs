@@ -10,7 +10,7 @@ use std::thread;
 
 use cnm_runtime_tests::Machine;
 use cnm_tests::connectivity::{
-    Answers, Container, NamedServer, all_networks, ask_again, connect, for_each, outside_with_routes,
+    Answers, Container, NamedServer, all_networks, ask_patiently, connect, for_each, outside_with_routes,
 };
 use cnm_tests::{Chain, Host, Namespace, OUTSIDE, Outcome, Root, Sandbox, UPLINK};
 use serde_json::json;
@@ -30,8 +30,10 @@ struct Stage<'a> {
 impl Stage<'_> {
     /// Asks the server at an address: `outside to 198.51.100.1:22`.
     fn ask(&self, functions: &mut Functions, name: &str, from: &Namespace, target: &str) {
-        functions
-            .insert(format!("{name} to {target}"), ask_again(from, target.parse().expect("address and port"), false));
+        functions.insert(
+            format!("{name} to {target}"),
+            ask_patiently(from, target.parse().expect("address and port"), false),
+        );
     }
 }
 

@@ -17,8 +17,8 @@ fn ask(stage: &Stage<'_>, servers: &[&str]) -> Functions {
     let ask = |server: &&str| {
         let address: IpAddr = server.parse().expect("an address");
         // systemd-resolved is busy for a while when many links have come or gone.
-        let resolve = || stage.host.resolve_at((address, port()), "host.example");
-        (format!("host asks {server}"), format!("{:?}", resolve().or_else(|_| resolve())))
+        let answer = stage.host.resolve_patiently((address, port()), "host.example");
+        (format!("host asks {server}"), format!("{answer:?}"))
     };
     servers.iter().map(ask).collect()
 }
