@@ -70,7 +70,7 @@ impl Plugins {
     #[track_caller]
     pub fn released(commit: &str) -> Self {
         let releases = env::var_os("CNM_RELEASED")
-            .expect("CNM_RELEASED is not set; set it to the directory that scripts/released prints");
+            .expect("CNM_RELEASED is not set: a test with released binaries belongs in a module `released`, which `make test-slow` runs");
         Self { folder: Path::new(&releases).join(commit) }
     }
 
@@ -91,6 +91,12 @@ impl Plugins {
     #[must_use]
     pub fn is_reference(&self) -> bool {
         self.folder == Path::new(REFERENCE)
+    }
+
+    /// Whether these are the binaries of a [release](Self::released).
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        env::var_os("CNM_RELEASED").is_some_and(|releases| self.folder.parent() == Some(Path::new(&releases)))
     }
 
     /// The directory, for `CNI_PATH`.
@@ -122,12 +128,11 @@ pub fn target_folder() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
-/// Compiles the plugins and links them by their names into a directory. In nextest each test is a process: the first
-/// one of a run compiles, the others wait for its lock.
+/// Runs `scripts/dev-bin`, and returns its directory. In nextest each test is a process: the first one of a run
+/// compiles, the others wait for its lock.
 #[track_caller]
 fn build() -> PathBuf {
-    let (workspace, target) = (workspace(), target_folder());
-    let folder = target.join("cnm-tests");
+    let folder = target_folder().join("dev-bin");
     let must = |what: &str, done: std::io::Result<()>| {
         done.unwrap_or_else(|error| panic!("{what} {}: {error}", folder.display()));
     };
@@ -139,32 +144,11 @@ fn build() -> PathBuf {
     if fs::read_to_string(&mark).is_ok_and(|text| text == run) {
         return folder;
     }
-    let cargo = env::var_os("CARGO").map_or_else(|| "cargo".into(), PathBuf::from);
-    output(&cargo, &["build", "--quiet", "--package", "cnm"], workspace);
-    let link = |built: &Path, name: &str| {
-        // Do not overwrite an executable that another process may be running: link it under a new name and rename.
-        let fresh = folder.join(format!(".new-{name}"));
-        let _ = fs::remove_file(&fresh);
-        must("link into", fs::hard_link(built, &fresh).and_then(|()| fs::rename(&fresh, folder.join(name))));
-    };
-    let plugins = target.join("debug/cnm-plugins");
-    for name in output(&plugins, &["--plugins"], workspace).split_whitespace() {
-        link(&plugins, name);
-    }
-    for program in ["cnm", "cnm-resolver", "overlay-agent"] {
-        link(&target.join("debug").join(program), program);
-    }
+
+    #[expect(clippy::disallowed_methods, reason = "it only builds the binaries")]
+    let output = Command::new(workspace().join("scripts/dev-bin")).args(["--quiet", "--package", "cnm"]).output();
+    let output = output.unwrap_or_else(|error| panic!("cannot start scripts/dev-bin: {error}"));
+    assert!(output.status.success(), "scripts/dev-bin failed\n{}", String::from_utf8_lossy(&output.stderr));
     must("mark", fs::write(&mark, run));
     folder
-}
-
-/// Runs a program, which must succeed, and returns its standard output.
-#[track_caller]
-#[expect(clippy::disallowed_methods, reason = "it only builds and lists the plugins")]
-fn output(program: &Path, arguments: &[&str], folder: &Path) -> String {
-    let output = Command::new(program).args(arguments).current_dir(folder).output();
-    let output = output.unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()));
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{} {arguments:?} failed; try: make\n{errors}", program.display());
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }

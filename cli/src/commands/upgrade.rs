@@ -18,6 +18,8 @@ use system::upgrade::Relaunch;
 use super::repair::repair_containers;
 use crate::output::{Output, Style};
 
+/// The unit of `overlay-agent`.
+const AGENT_UNIT: &str = "overlay-agent.service";
 /// The unit that runs `cnm repair --watch`.
 pub(super) const REPAIR_UNIT: &str = "cnm-repair.service";
 /// The unit with the socket of Docker's driver.
@@ -33,9 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
     if has_systemd() {
         // Units may have changed, and a process gets its settings only when it starts.
-        let reloaded = systemctl(&["daemon-reload"])
-            .and_then(|_| ["overlay-agent.service", REPAIR_UNIT].into_iter().try_for_each(try_restart));
-        reloaded.unwrap_or_else(|error| eprintln!("warning: {error}"));
+        let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
+        results.into_iter().filter_map(Result::err).for_each(|error| eprintln!("warning: {error}"));
     }
 
     let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;

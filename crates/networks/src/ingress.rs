@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use cni::json::Node;
-use cni::{Code, Error};
+use cni::{Code, Command, Error, Version};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{attach, detach, join_errors};
 use libcni::repair::{RepairMode, repair};
-use libcni::runtime::{Runtime, lock_network};
+use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
 use model::{LockMode, network_group};
 
@@ -59,7 +59,8 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 }
 
 /// Creates what is missing of the links and rules of a network that [stays], so that this host takes part in it
-/// without a container. Does nothing if it has one, or if the network was removed since it was read.
+/// without a container. If it has one, only `overlay-agent` is informed. Does nothing if the network was removed since
+/// it was read.
 ///
 /// An empty sandbox is connected for a moment. The links and rules stay.
 ///
@@ -73,6 +74,7 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
 
     remove_stale_sandbox(runtime, network)?;
     if !lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(&network.name))?.is_empty() {
+        inform_agent(runtime, network);
         return Ok(());
     }
 
@@ -87,6 +89,16 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
     });
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
+}
+
+/// Calls STATUS of a network with `ingress`. That passes its settings to an agent which has started after the
+/// containers.
+fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
+    let Some(driver) = network.plugins.first().filter(|_| has_ingress(network)) else { return };
+    let mut request = driver.request(network);
+    request["cniVersion"] = Version::V1_1_0.as_str().into();
+    // Ignore the result: it says whether another container could start.
+    let _ = runtime.call(Command::Status.as_str(), driver, &request, &ContainerVariables::default());
 }
 
 /// Removes the empty sandbox that a killed [`join`] has left. The caller has the lock of the network.

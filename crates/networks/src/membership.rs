@@ -213,10 +213,12 @@ fn write_configuration(Token { port, seeds, keys }: &Token) -> Result<(), Error>
 /// Starts the agent, and advertises the overlays that this host has already.
 fn start(runtime: &Runtime) -> Result<Started, Error> {
     if has_systemd() {
-        systemctl(&["enable", "--now", agent::PROGRAM]).map_err(|error| {
+        systemctl(&["enable", agent::PROGRAM]).map_err(|error| {
             Error::from(error)
                 .with_details("`cnm install` installs the unit; then run: systemctl enable --now overlay-agent")
         })?;
+        // It returns when the agent is ready, or has failed.
+        systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {

@@ -7,6 +7,7 @@
 //! | [`grace_period`] | lets a process end before the kernel has freed what it has deleted |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
+//! | [`notify`] | reports to systemd that a daemon is ready |
 //! | [`log`] | the log of a daemon |
 //! | [`running`] | finds and signals processes that this one has not started |
 //! | [`upgrade`] | starts a daemon of an earlier release again |
@@ -22,6 +23,7 @@ pub mod file;
 pub mod grace_period;
 pub mod lock;
 pub mod log;
+pub mod notify;
 pub mod process;
 pub mod programs;
 pub mod progress;

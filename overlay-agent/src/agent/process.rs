@@ -40,6 +40,9 @@ impl Process {
             metrics::serve(address, server.client()).await?;
         }
 
+        // Requests wait in the socket from here on. An address may come much later, and must not delay the boot.
+        system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
+
         let (config_path, names_changed) = (config_path.to_owned(), names::watch_files());
         let drained_path = socket.with_extension("drained");
         Ok(Self {

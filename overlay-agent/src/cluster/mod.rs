@@ -242,6 +242,12 @@ impl Cluster {
             return admission;
         }
 
+        // If ADD has run before the agent's first start, a later CHECK or STATUS is the first to report `ingress`.
+        let has_claim = self.claims.get(check.vni).is_some_and(|claim| !claim.subnets.is_empty());
+        if check.ingress && !check.claim && !has_claim && self.members.this.networks.contains_key(&check.vni) {
+            self.claim_in_advance(check);
+        }
+
         let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         if check.claim {
             match self.claims.claim(check, &usage, &self.members.competition()) {

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::daemon::Daemon;
 use super::{Cluster, Family, Node};
-use crate::{Plugins, eventually};
+use crate::process::{CONDITION_TIMEOUT, repeat};
+use crate::{Plugins, ServiceManager, eventually};
 
 /// The hosts from which the others learn the cluster.
 const SEEDS: [usize; 2] = [1, 2];
@@ -23,7 +24,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Starts the agent on all hosts, and waits until each accepts requests.
+    /// Starts the agent on all hosts.
     ///
     /// # Panics
     /// If the agent is not built.
@@ -33,13 +34,6 @@ impl Agents {
         let mut agents = Self::configure(cluster);
         for host in cluster.hosts() {
             agents.restart(host);
-        }
-        // An ADD goes on without an agent, which then does not learn that the network has `ingress`.
-        for host in cluster.hosts() {
-            eventually("the agent has its socket", || {
-                let files = host.list_folder("/run");
-                if files.iter().any(|name| name == "overlay-agent.sock") { Ok(()) } else { Err(files.join(" ")) }
-            });
         }
         agents
     }
@@ -86,17 +80,26 @@ impl Agents {
         self.restart_with(host, host.plugins());
     }
 
-    /// Starts the agent of a host again, in the version of these plugins.
+    /// Starts the agent of a host again, in the version of these plugins. Like `systemctl start`, it returns when the
+    /// agent is ready.
     ///
     /// # Panics
-    /// If the agent is not built.
+    /// If the agent is not built, or does not start.
     #[track_caller]
     pub fn restart_with(&mut self, host: &Node, plugins: &Plugins) {
         self.kill(host);
         let program = plugins.program("overlay-agent");
         let program = program.display();
-        let command = format!("{program} --config /run/overlay-agent.toml 2>>/run/overlay-agent.log");
+        let manager = ServiceManager::new(host);
+        let variable = manager.variable();
+        let command = format!("{variable} {program} --config /run/overlay-agent.toml 2>>/run/overlay-agent.log");
         self.hosts.insert(host.number(), Daemon::start_program(host, &command));
+
+        let started = if plugins.is_released() { wait_for_socket(host) } else { manager.wait_until_ready() };
+        started.unwrap_or_else(|error| {
+            let log = host.read_file("/run/overlay-agent.log").unwrap_or_default();
+            panic!("the agent of {} is not ready: {error}\n{log}", host.label())
+        });
     }
 
     /// Kills the agent of a host. What it has written to the kernel stays.
@@ -150,21 +153,14 @@ impl Agents {
         strace.finish().error_text().matches("NETLINK_NETFILTER").count()
     }
 
-    /// What `cnm overlay --json` prints on a host. Waits for an agent that was started a moment ago.
+    /// What `cnm overlay --json` prints on a host.
     ///
     /// # Panics
     /// If the agent does not answer.
     #[must_use]
     #[track_caller]
     pub fn status(&self, host: &Node) -> Value {
-        let program = host.plugins().program("cnm");
-        eventually("the agent answers", || {
-            let finished = host.try_run(&format!("{} overlay --json", program.display()));
-            if !finished.status.success() {
-                return Err(finished.error_text());
-            }
-            serde_json::from_str(&finished.text()).map_err(|error| error.to_string())
-        })
+        host.json(&format!("{} overlay --json", host.plugins().program("cnm").display()))
     }
 
     /// Waits until `cnm overlay` of a host shows this number of other hosts whose agents run.
@@ -209,6 +205,14 @@ impl Agents {
     fn problems(&self, host: &Node) -> Vec<String> {
         self.status(host)["problems"].as_array().expect("a list of problems").iter().map(Value::to_string).collect()
     }
+}
+
+/// Waits until the agent listens. Those before 0.3.0 do not signal that.
+fn wait_for_socket(host: &Node) -> Result<(), String> {
+    repeat(CONDITION_TIMEOUT, || match host.run("ss -Hx state listening") {
+        sockets if sockets.contains("/run/overlay-agent.sock") => Ok(()),
+        sockets => Err(sockets),
+    })
 }
 
 /// The path of the agent.

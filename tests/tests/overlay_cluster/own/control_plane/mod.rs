@@ -10,6 +10,7 @@ mod getting_started;
 mod healing;
 mod host_changes;
 pub(super) mod ingress;
+mod ingress_before_agent;
 mod ingress_faults;
 mod ingress_speed;
 mod ingress_updates;
