@@ -98,9 +98,20 @@ fn the_package_has_the_version_of_the_binaries() {
 
 #[test]
 fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("22bfaad");
+}
+
+#[test]
+fn an_upgrade_from_a10c115d_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("a10c115d");
+}
+
+fn assert_daemons_are_replaced(commit: &str) {
     const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
     let host = hosts_with_package().last().expect("Debian 13");
-    Plugins::released("22bfaad").copy_to(&host, "/root/old");
+    Plugins::released(commit).copy_to(&host, "/root/old");
+    // Released agents do not signal that they are ready.
+    host.run(&format!("sed -i /^Type=notify/d {UNIT}"));
     host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
     host.run("install -t /usr/lib/cni /root/old/cnm-plugins /root/old/cnm-resolver");
     let users = DaemonUsers::new(&host);
@@ -124,6 +135,7 @@ fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
         });
         let daemons = list_daemons(&systemd.machine().processes());
         assert_eq!(daemons, [("cnm-resolver", false), ("dhcp daemon", false), ("overlay-agent", false)]);
+        assert_eq!(systemd.run("systemctl show --property=Type --value overlay-agent"), "notify\n");
         assert_eq!(
             systemd.run("systemctl show --property=StateDirectory --value overlay-agent"),
             "cni/overlay-agent\n"

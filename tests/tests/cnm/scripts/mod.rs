@@ -77,6 +77,7 @@ fn run_commands(host: &Host) -> Vec<Value> {
         host.run(&format!("ln -s {} /run/bin", host.plugins().program(program).display()));
     }
     let _agent = host.start("/run/bin/overlay-agent", &["--config", "/run/agent.toml"]);
+    // The agents of 0.1.0 and 0.2.0, which write their golden files here, do not signal that they are ready.
     eventually("the agent answers", || match run(host, "? cnm overlay") {
         output if output["status"] == 0 => Ok(()),
         output => Err(output.to_string()),

@@ -2,6 +2,7 @@
 
 mod crash;
 mod options;
+mod released;
 mod renewal;
 mod scripted;
 mod state;

@@ -1,10 +1,12 @@
 //! Queries that arrive at the host's address in a network: those of the host, and of containers without sockets in
 //! their sandbox.
 
+mod released;
+
 use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use cnm_tests::{Conf, Host, Namespace, Plugins, Running, UPLINK, dns_messages, eventually};
+use cnm_tests::{Host, Namespace, Running, UPLINK, dns_messages, eventually};
 use serde_json::json;
 use simple_dns::TYPE;
 
@@ -269,42 +271,4 @@ fn the_last_del_deletes_the_table_of_a_killed_resolver() {
     kill_servers(&host);
     web.detach(&host, &two);
     assert!(!host.run("nft list tables").contains(TABLE));
-}
-
-#[test]
-fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
-    for commit in ["1d1cf5d", "22bfaad"] {
-        let (host, web, released) = (Host::new(), Network::new("web", 1), Plugins::released(commit));
-        let sandbox = host.sandbox("old");
-        let attached = host.call("ADD", &web.bridge, &sandbox).with_plugins(&released).run().result();
-        // Like Docker's containers, for which 22bfaad has no sockets in the sandbox either.
-        let dns: Conf = web.dns.clone().prev_result(&attached).with("runtimeConfig", json!({ "gatewayOnly": true }));
-        let result = web.call(&host, "ADD", &dns, &sandbox).with_plugins(&released).run().result();
-        let old = Container { dns: dns.prev_result(&result), sandbox, result };
-
-        // nginx keeps its socket.
-        let client = old.sandbox.enter(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
-        client.connect((web.servers[0], 53)).expect("connect");
-        client.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");
-        let ask = |label: &str| {
-            eventually(&format!("{commit}: a response for {label}"), || {
-                let mut buffer = [0; 512];
-                let received = client.send(&query(label)).and_then(|_| client.recv(&mut buffer));
-                let length = received.map_err(|error| error.to_string())?;
-                let has_record = buffer[7] == 1 && buffer[13..length].starts_with(label.as_bytes());
-                if has_record { Ok(()) } else { Err(format!("{:?}", &buffer[..length])) }
-            });
-        };
-        ask("old");
-
-        let new = web.attach(&host, "new", &[]);
-        eventually("port 53 is free", || match host.run("ss -Hlntu sport = :53") {
-            sockets if sockets.is_empty() => Ok(()),
-            sockets => Err(sockets),
-        });
-        let _dnsmasq = start_dnsmasq(&host);
-        ask("new");
-        assert_finds(&old.sandbox, &web, &new);
-        web.check(&host, &old).succeeds_silently();
-    }
 }

@@ -23,6 +23,16 @@ fn containers_of_22bfaad_stay_connected() {
 }
 
 #[test]
+fn containers_of_a10c115d_stay_connected() {
+    assert_upgrade(&Plugins::released("a10c115d"), &all_networks(), &[]);
+}
+
+#[test]
+fn install_replaces_the_daemons_of_a10c115d() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("a10c115d"));
+}
+
+#[test]
 fn install_replaces_the_daemons_of_22bfaad() {
     super::daemons::assert_daemons_are_replaced(&Plugins::released("22bfaad"));
 }
@@ -58,6 +68,11 @@ fn overlays_of_1d1cf5d_work_before_and_after_the_agent_is_restarted() {
 #[test]
 fn overlays_of_22bfaad_work_before_and_after_the_agent_is_restarted() {
     assert_overlays_work("22bfaad");
+}
+
+#[test]
+fn overlays_of_a10c115d_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("a10c115d");
 }
 
 fn assert_overlays_work(commit: &str) {

@@ -26,16 +26,25 @@ fn the_version_of_each_host_is_shown() {
 
 #[test]
 fn an_agent_of_22bfaad_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("22bfaad");
+}
+
+#[test]
+fn an_agent_of_a10c115d_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("a10c115d");
+}
+
+fn assert_ports_are_shared(commit: &str) {
     let mut service = Service::with_hosts(2);
     service.start(1, "new");
     service.start(2, "old");
-    service.fabric.plane.restart_with(service.fabric.cluster.host(2), &Plugins::released("22bfaad"));
+    service.fabric.plane.restart_with(service.fabric.cluster.host(2), &Plugins::released(commit));
     let closed = service.fabric.attach(1, "closed");
     service.fabric.host(1).add(&portmap("overlay").prev_result(&closed.result), &closed.sandbox).succeeds();
     wait_for_closed_ports(&service, 1, 2);
     service.assert_answers(1, Family::V4, false, &["new", "old"]);
 
-    // The old agent reads a record with the flag, and ignores the flag.
+    // An agent of 22bfaad reads a record with the flag, and ignores the flag.
     let _server = NamedServer::start(&closed.sandbox, 80, "closed");
     service.assert_answers(2, Family::V4, false, &["new", "old", "closed"]);
     service.fabric.plane.restart(service.fabric.cluster.host(2));
@@ -45,9 +54,9 @@ fn an_agent_of_22bfaad_shares_ports_with_a_new_one() {
 
 #[test]
 fn thousands_of_aliases_hide_no_container_from_released_agents() {
-    let mut fabric = Fabric::<Agents>::with_hosts(4);
+    let mut fabric = Fabric::<Agents>::with_hosts(5);
     let containers = fabric.attach_everywhere();
-    for (host, version) in [(3, "22bfaad"), (4, "1d1cf5d")] {
+    for (host, version) in [(3, "22bfaad"), (4, "1d1cf5d"), (5, "a10c115d")] {
         fabric.plane.restart_with(fabric.cluster.host(host), &Plugins::released(version));
     }
     assert_aliases_hide_no_container(&fabric, &containers[0]);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Family, MOST_HOSTS, Overlay, Plan};
-use cnm_tests::{AddResult, Conf, Plugins, Sandbox, eventually};
+use cnm_tests::{AddResult, Conf, Plugins, Sandbox};
 use serde_json::json;
 
 const STEPS: usize = 120;
@@ -28,7 +28,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
     eprintln!("OVERLAY_SEED={seed}");
     let mut random = Random(seed);
-    let (releases, new) = (["1d1cf5d", "22bfaad"].map(Plugins::released), Plugins::under_test());
+    let (releases, new) = (["1d1cf5d", "22bfaad", "a10c115d"].map(Plugins::released), Plugins::under_test());
     let cluster = Cluster::build_with_plugins(Plan::hosts(MOST_HOSTS).switched(), new.clone());
     let mut agents = Agents::configure(&cluster);
     let seeds = [1, 2].map(|host| cluster.host(host).vtep(Family::V4).to_string());
@@ -37,7 +37,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         // Without `address`, the agent follows that of the host.
         let text = format!("name = {:?}\nseeds = {seeds:?}\nkey = {AGENT_KEY:?}\n", host.label());
         host.write_file("/run/overlay-agent.toml", text);
-        let plugins = if host.number() % 5 == 0 { &new } else { &releases[host.number() % 2] };
+        let plugins = if host.number() % 5 == 0 { &new } else { &releases[host.number() % releases.len()] };
         versions.insert(host.number(), plugins);
         agents.restart_with(host, plugins);
     }
@@ -52,11 +52,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         match action {
             0..=4 => {
                 let sandbox = host.sandbox(&format!("c{step}"));
-                let added = eventually("an agent that has just started answers", || {
-                    let added = host.call("ADD", &conf, &sandbox).with_plugins(versions[&number]).run();
-                    let is_starting = !stopped.contains(&number) && added.stdout.contains("overlay-agent does not run");
-                    if is_starting { Err(added.stdout) } else { Ok(added) }
-                });
+                let added = host.call("ADD", &conf, &sandbox).with_plugins(versions[&number]).run();
                 // A host of a cluster needs its agent for the first container.
                 if stopped.contains(&number) && !added.status.success() {
                     added.fails_with(11, &["overlay-agent"]);
