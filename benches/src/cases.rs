@@ -16,7 +16,7 @@ use crate::statistics::Sample;
 /// The number of parallel operations in the parallel case.
 pub const CONCURRENCY: usize = 16;
 /// A case ends after this time, but not before [`MIN_ROUNDS`] rounds.
-const MAX_DURATION: Duration = Duration::from_secs(40);
+const MAX_DURATION: Duration = Duration::from_secs(6);
 const MIN_ROUNDS: usize = 3;
 
 /// The paths of the programs. Those that are `None` are not measured, and the report says so.
@@ -109,26 +109,24 @@ pub fn all(endpoints: usize) -> Vec<Case> {
         concurrency: 1,
         rounds: endpoints.div_ceil(block).max(MIN_ROUNDS),
     };
-    let present = |present: usize| Case { present, ..case(&format!("IPv4, {present} present"), 10, endpoints / 4) };
+    let present = |present: usize| Case { present, ..case(&format!("IPv4, {present} present"), 5, endpoints / 4) };
     let chain = |chain: Chain, backend: &'static str| {
         let network = Network { chain, backend, ..plain };
-        Case { network, verbs: vec![Verb::Add, Verb::Check, Verb::Del], ..case(&network.name(), 10, endpoints / 4) }
+        Case { network, verbs: vec![Verb::Add, Verb::Check, Verb::Del], ..case(&network.name(), 5, endpoints / 4) }
     };
     let verbs = vec![Verb::Version, Verb::Status, Verb::Add, Verb::Check, Verb::Del];
     vec![
         Case { verbs, ..case("IPv4, one by one", 20, endpoints) },
-        Case { concurrency: CONCURRENCY, ..case("IPv4, 16 in parallel", 5 * CONCURRENCY, endpoints) },
+        Case { concurrency: CONCURRENCY, ..case("IPv4, 16 in parallel", 3 * CONCURRENCY, endpoints) },
         case("IPv4, alone, after idling", 1, endpoints / 2),
-        present(1),
-        present(100),
         present(900),
         Case { verbs: vec![Verb::Add, Verb::Gc], rounds: MIN_ROUNDS, ..case("IPv4, 500 to collect", 500, endpoints) },
-        Case { network: Network { backend: "iptables", ..plain }, ..case("IPv4, iptables", 20, endpoints / 4) },
-        Case { network: Network { dual_stack: true, ..plain }, ..case("dual stack", 20, endpoints / 4) },
+        Case { network: Network { backend: "iptables", ..plain }, ..case("IPv4, iptables", 10, endpoints / 4) },
+        Case { network: Network { dual_stack: true, ..plain }, ..case("dual stack", 10, endpoints / 4) },
         chain(Chain::Macvlan, "nftables"),
         Case {
             network: Network { chain: Chain::Macvlan, dual_stack: true, ..plain },
-            ..case("macvlan, dual stack", 20, endpoints / 4)
+            ..case("macvlan, dual stack", 1, endpoints / 4)
         },
         chain(Chain::Podman, "nftables"),
         chain(Chain::Podman, "iptables"),
@@ -196,9 +194,12 @@ impl Setup {
             .map(|(number, sandbox)| Endpoint { number, sandbox: sandbox.clone() })
             .collect();
         self.next = count;
-        let candidate = self.candidate.clone();
+        let additions: Vec<_> =
+            endpoints.iter().map(|endpoint| self.candidate.operation(Verb::Add, endpoint, None)).collect();
+        // The first one runs alone, because it creates the bridge.
         self.host.run(move || {
-            endpoints.iter().try_for_each(|endpoint| candidate.operation(Verb::Add, endpoint, None).run().map(drop))
+            let (first, rest) = additions.split_at(count.min(1));
+            run_in_parallel(first, 1).and_then(|_| run_in_parallel(rest, 4)).map(drop)
         })?
     }
 

@@ -11,7 +11,7 @@ use crate::host::Host;
 /// Its name in the report.
 pub const CASE: &str = "commands for all containers";
 /// A small host and one with four times as much: the number of networks, and that of the containers in each.
-const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 50), (20, 50)], [(125, 2), (500, 2)]];
+const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 25), (20, 25)], [(50, 2), (200, 2)]];
 /// The commands, in this order. `rm` gets the names of all networks.
 const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];
 

@@ -28,7 +28,7 @@ pub const AARDVARK: &str = "/usr/lib/podman/aardvark-dns";
 /// The number of clients in the container.
 const CLIENTS: usize = 16;
 /// The queries of each client in one round.
-const QUERIES: usize = 1_500;
+const QUERIES: usize = 750;
 /// The rows take turns, because the speed of a machine changes.
 const ROUNDS: usize = 15;
 /// How long to wait for a response.

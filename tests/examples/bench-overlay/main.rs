@@ -121,7 +121,9 @@ impl Bench {
             let start = SystemTime::now();
             let (_sandbox, result) = self.attach(number, &format!("new{number}"));
             let mac = result.mac("eth0").expect("a MAC address");
-            times.extend(self.measure(recorder, start, &mac, &self.others(number)));
+            // A host that needs longer fails the measurement.
+            wait(SETTLE / 4);
+            times.extend(recorder.finish().delays(&mac, start, &self.others(number)));
         }
         let (median, slow) = (percentile(&mut times, 50), percentile(&mut times, 99));
         row("new container known to 23 other hosts, p50", "800 ms", &milliseconds(median));
@@ -159,8 +161,8 @@ impl Bench {
     fn cost(&self) {
         // The agents compare everything every ten seconds. That must happen equally often with and without new
         // containers.
-        const PERIOD: Duration = Duration::from_secs(20);
-        const COUNT: u32 = 140;
+        const PERIOD: Duration = Duration::from_secs(10);
+        const COUNT: u32 = 70;
         // Three hosts share the new containers, so that none has more than 50.
         let own = [10, 11, 12];
         let others: Vec<usize> = self.members().into_iter().filter(|number| !own.contains(number)).collect();
@@ -192,7 +194,7 @@ impl Bench {
         for (who, time) in
             [("of the agent on its own host", of_own - other * (own.len() - 1) as f64), ("of each other agent", other)]
         {
-            row(&format!("processor time {who} for a new container"), "", &format!("{time:.2} ms"));
+            row(&format!("CPU time {who} for a new container"), "", &format!("{time:.2} ms"));
         }
     }
 

@@ -1,15 +1,23 @@
 //! Measures the network's share of `podman run --rm -p` with podman's own bridge and with the driver `cnm-bridge`.
 //!
 //! The share is the difference to a container without a network. Each has a host of its own, and they take turns.
+//! It is small beside the variation of podman's own time, so the report has the range in which its ratio probably is.
 
 #![expect(clippy::print_stdout, reason = "the report")]
 
+use std::array::from_fn;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, Root};
 
-const ROUNDS: usize = 40;
+const ROUNDS: usize = 36;
+/// The orders of the candidates. The kernel frees a container's network after podman has ended, while the next
+/// candidate runs. So each must follow each other one equally often.
+const ORDERS: [[usize; 3]; 2] = [[0, 1, 2], [0, 2, 1]];
+/// How many samples estimate the range.
+const RESAMPLES: usize = 1000;
 
 /// A host, and the options of its containers.
 struct Candidate {
@@ -25,8 +33,8 @@ fn main() {
     });
 
     println!(
-        "\n{:<44} {:>16} {:>11} {:>7}",
-        "the network's share of podman run --rm -p", "podman's bridge", "cnm-bridge", "ratio"
+        "\n{:<44} {:>16} {:>11} {:>7} {:>14}",
+        "the network's share of podman run --rm -p", "podman's bridge", "cnm-bridge", "ratio", "95 % interval"
     );
     report("the only container", &candidates);
     for Candidate { podman, options } in &candidates {
@@ -41,13 +49,36 @@ fn main() {
 }
 
 fn report(what: &str, candidates: &[Candidate; 3]) {
-    let rounds: Vec<[f64; 3]> = (0..ROUNDS).map(|_| candidates.each_ref().map(run)).collect();
-    let [own, ours] = [1, 2].map(|index| {
-        let mut shares: Vec<f64> = rounds.iter().map(|times| times[index] - times[0]).collect();
+    let mut rounds = [[0.0; 3]; ROUNDS];
+    for (times, order) in rounds.iter_mut().zip(ORDERS.into_iter().cycle()) {
+        for index in order {
+            times[index] = run(&candidates[index]);
+        }
+    }
+
+    let ([own, ours], [low, high]) = (median_shares(&rounds), ratio_interval(&rounds));
+    println!("  {what:<42} {own:>13.0} ms {ours:>8.0} ms {:>7.2} {low:>6.2} to {high:.2}", ours / own);
+}
+
+/// The shares of podman's bridge and of `cnm-bridge`.
+fn median_shares(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
+    [1, 2].map(|index| {
+        let mut shares = rounds.map(|times| times[index] - times[0]);
         shares.sort_by(f64::total_cmp);
         shares[ROUNDS / 2]
-    });
-    println!("  {what:<42} {own:>13.0} ms {ours:>8.0} ms {:>7.2}", ours / own);
+    })
+}
+
+/// The 95 % confidence interval of the ratio, by drawing rounds with replacement (bootstrap).
+fn ratio_interval(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
+    let random = RandomState::new();
+    let ratio = |sample: usize| {
+        let [own, ours] = median_shares(&from_fn(|draw| rounds[random.hash_one((sample, draw)) as usize % ROUNDS]));
+        ours / own
+    };
+    let mut ratios: [f64; RESAMPLES] = from_fn(ratio);
+    ratios.sort_by(f64::total_cmp);
+    [ratios[RESAMPLES / 40], ratios[RESAMPLES - 1 - RESAMPLES / 40]]
 }
 
 /// The milliseconds of one container.

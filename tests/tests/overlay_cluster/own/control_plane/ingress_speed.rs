@@ -1,6 +1,6 @@
 //! How fast a port is on the container's own host, and on another host.
 //!
-//! `make bench-overlay` runs it, and docs/performance.md has the results.
+//! `make bench` runs it, and docs/performance.md has the results.
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,7 +11,7 @@ use cnm_tests::{Namespace, Sandbox, eventually};
 
 use super::ingress::Service;
 
-const ROUNDS: usize = 9;
+const ROUNDS: usize = 5;
 const TIME: Duration = Duration::from_secs(1);
 
 /// New connections per second, one after the other. The server closes each of them.
