@@ -14,6 +14,8 @@ N       ?= 5
 OPTIONS ?=
 # Number of endpoints in the longest cases of `make bench`.
 ENDPOINTS ?= 200
+# Selects tests of `make quick`, `test` and `test-slow` by a filter expression of nextest: T='binary(bridge)'
+export T
 
 # The architectures of `make dist`.
 ARCHS   ?= amd64 arm64
@@ -23,12 +25,14 @@ OUT     := $(or $(CARGO_TARGET_DIR),target)
 # `make CNM_ARCH=arm64` builds for another architecture, whose binaries are not put into bin/.
 bin_of   = $(if $(filter-out $(NATIVE),$(1)),$(OUT)/$(1)/bin,bin)
 BIN_OUT := $(call bin_of,$(CNM_ARCH))
+# The binaries of scripts/dev-bin.
+DEV_BIN := $(abspath $(OUT))/dev-bin
 # The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD. overlay-agent and
 # cnm-resolver, which receive packets, are.
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 .DEFAULT_GOAL := all
-.PHONY: all demo demo-overlay demo-evpn demo-docker cluster test test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
+.PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-files test-slow test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
 .PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes
 
@@ -59,13 +63,15 @@ image: all cnm-kubernetes ## build the container image for Kubernetes: target/cn
 
 ##@ Try it
 
-demo: all ## demonstrate a bridge network with two containers (root)
+demo: ## demonstrate a bridge network with two containers (root)
 	@scripts/install-packages demo
-	demo/bridge
+	scripts/dev-bin --without-daemons $(LOCKED)
+	BIN="$(DEV_BIN)" demo/bridge
 
-demo-overlay: all ## demonstrate an overlay network across three hosts (root)
+demo-overlay: ## demonstrate an overlay network across three hosts (root)
 	@scripts/install-packages demo
-	demo/overlay
+	scripts/dev-bin $(LOCKED) --package cnm
+	BIN="$(DEV_BIN)" demo/overlay
 
 demo-evpn: all ## demonstrate an overlay network whose hosts find each other by BGP EVPN with FRR (root)
 	@scripts/install-packages demo-evpn
@@ -86,24 +92,29 @@ cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the she
 
 ##@ Test
 
-test: all ## run the tests, except those that take long (root); installs missing Debian packages
-	@scripts/install-packages test
-	scripts/test $(LOCKED)
+quick: ## run the tests that need no root and no package
+	scripts/test quick $(LOCKED)
 
-test-all: ## run all tests except test-podman6, test-reference and test-arm64 (root)
-	@scripts/install-packages test-vm
-	@# The root file systems are created during the build, because each of the two often uses only one processor.
-	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done) & roots=$$!; \
+test: ## run all tests except the slow ones, with the development build (root); installs missing Debian packages
+	@scripts/install-packages test
+	scripts/test default $(LOCKED)
+
+# What the slow tests need: the files of a release, and root file systems.
+test-files:
+	@scripts/install-packages test
+	@# Both at the same time, because each of the two often uses only one processor.
+	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done; scripts/debian-nft) & roots=$$!; \
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
-	scripts/test --all $(LOCKED)
-	$(MAKE) -o all test-docker28
-	$(MAKE) -o all test-kubernetes
-	scripts/test-vm $(LOCKED)
+
+test-slow: test-files ## run the slow tests, with the release build (root)
+	scripts/test slow $(LOCKED)
+
+test-all: test test-slow test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 	@scripts/install-packages test
 	scripts/debian-root $(or $(CNM_PODMAN_DEBIAN),13)
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-runtime-tests --test runtimes podman5:: -- --test-threads 12
+	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes podman5:: -- --test-threads 12
 
 test-podman6: ## run the same tests with podman 6, which is in Debian experimental (root)
 	$(MAKE) test-podman5 CNM_PODMAN_DEBIAN=experimental
@@ -123,7 +134,7 @@ test-deb: ## install the packages and archives on Debian 12 and 13, and run the 
 	@scripts/install-packages test
 	scripts/debian-root 12
 	scripts/debian-root 13
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-runtime-tests --test runtimes -- deb:: dist::
+	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes -- deb:: dist::
 
 test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstrations with it (root)
 	@scripts/install-packages test-arm64
@@ -134,7 +145,7 @@ test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/
 test-reference: all ## compare the plugins with the newest reference plugins, which are in Debian sid (root)
 	@scripts/install-packages test
 	test -e "$$CNM_REFERENCE/bridge" || scripts/debian-root sid
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) -p cnm-tests --test reference newest::
+	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test reference newest::
 
 test-vm: all ## run the tests that need another kernel, in a virtual machine (root)
 	@scripts/install-packages test-vm
@@ -156,27 +167,20 @@ fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (need
 
 ##@ Measure
 
-# netavark of Debian 13, with the libraries of that release.
-NETAVARK = cd $(abspath $(OUT))/debian-13; usr/lib/*-linux-gnu/ld-linux-*.so.? --library-path usr/lib/*-linux-gnu \
-	usr/lib/podman/netavark --firewall-driver nftables
-bench: all ## compare the speed with the newest reference plugins, netavark and flannel (root); writes target/bench.json
+bench: all ## measure all that docs/performance.md shows (root; 10 minutes after the build); writes target/bench.txt
 	@scripts/install-packages bench
 	@scripts/install-packages test
 	scripts/debian-root 13
 	scripts/debian-root sid
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
-	@triple=$$(scripts/static-target) && \
-	"$(OUT)/$$triple/release/examples/bench" --ours bin --endpoints $(ENDPOINTS) --json "$(OUT)/bench.json" \
-		--reference "$(OUT)/debian-sid/usr/lib/cni" --netavark "$(NETAVARK)"
-	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-podman
+	$(CARGO) build $(LOCKED) --workspace --example bench-podman --example bench-overlay --test overlay_cluster
+	@scripts/bench --endpoints $(ENDPOINTS)
 
-bench-overlay: all ## measure overlay-agent on 25 hosts in namespaces, and on 300 simulated ones (root; 15 minutes)
-	@scripts/install-packages bench
-	$(CARGO) build --quiet $(LOCKED) --release -p cnm-tests --example bench-overlay
-	@CNM_TEST_BIN=bin "$(OUT)/release/examples/bench-overlay"
-	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
-	@CNM_TEST_BIN=$$PWD/bin $(CARGO) test --quiet $(LOCKED) -p cnm-tests --test overlay_cluster -- --ignored --nocapture --test-threads 1 ingress_speed throughput
-	@$(CARGO) run --quiet $(LOCKED) --release -p cnm-benches --example bench -- --ours bin --only '300 hosts'
+bench-overlay: export CNM_TEST_BIN := $(CURDIR)/bin
+bench-overlay: all ## measure overlay-agent on 300 simulated hosts, and an overlay beside a plain VXLAN (root; 15 minutes)
+	@scripts/install-packages test
+	@$(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
+	@$(CARGO) test --quiet $(LOCKED) --workspace --test overlay_cluster -- --ignored --nocapture throughput::
 
 bench-encryption: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-encryption: all ## compare overlays with and without encryption, in a virtual machine (root)

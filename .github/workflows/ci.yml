@@ -19,7 +19,6 @@ concurrency:
 
 env:
   CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "false"
 
 jobs:
   check:
@@ -30,6 +29,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: Swatinem/rust-cache@v2
       - run: make check
 
   oldest-rust:
@@ -46,31 +46,56 @@ jobs:
 
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-all", "test-podman6", "test-reference", "test-arm64"]' || '["test-all"]') }}
+        targets: >-
+          ${{ fromJSON(github.event_name == 'schedule'
+          && '["demo test", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
+          || '["demo test", "test-slow", "test-docker28", "test-kubernetes", "test-vm"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests of upgrades build released commits.
-          fetch-depth: 0
+          # The tests of upgrades build released commits. The commands of the README must work without them.
+          fetch-depth: ${{ matrix.targets == 'demo test' && 1 || 0 }}
       # For scripts/kubernetes.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: nextest
+      - name: Cache the downloaded crates
+        uses: actions/cache@v4
+        with:
+          path: target/registry
+          key: registry-${{ hashFiles('Cargo.lock') }}
+      - name: Cache the binaries of released commits
+        if: matrix.targets == 'test-slow' || matrix.targets == 'test-vm'
+        uses: actions/cache@v4
+        with:
+          path: target/released
+          key: released-${{ hashFiles('scripts/released') }}
       # The tests are written for Debian's packages. They need namespaces and the kernel's modules, so the container is privileged.
-      - name: make ${{ matrix.target }}
+      - name: make ${{ matrix.targets }}
         run: |
           docker run --rm --privileged --init --volume "$PWD:/cnm" --volume /lib/modules:/lib/modules:ro --workdir /cnm \
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
-            --env CARGO_INCREMENTAL --env CARGO_PROFILE_DEV_DEBUG --env PROPTEST_RNG_SEED rust:1-bookworm sh -ec '
+            --volume "$(command -v cargo-nextest):/usr/local/bin/cargo-nextest:ro" \
+            --volume "$PWD/target/registry:/usr/local/cargo/registry" \
+            --env CARGO_INCREMENTAL --env PROPTEST_RNG_SEED rust:1-bookworm sh -ec '
               git config --global --add safe.directory /cnm
-              cargo install --locked cargo-nextest
-              make ${{ matrix.target }}'
+              make ${{ matrix.targets }}'
+      - name: Keep the time of each test
+        if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: junit ${{ matrix.targets }}
+          path: target/nextest/*/junit.xml
+          if-no-files-found: ignore
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')

@@ -1,0 +1,3 @@
+//! Tests of the release build.
+
+mod slow;
