@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use regex_lite::Regex;
 
 use libcni::configuration::NetworkConfig;
+use networks::create::adopt::is_of_other_hosts;
 use networks::properties::{driver, scope};
-use networks::shared::is_of_other_hosts;
 
 /// The value of `--filter`.
 #[derive(Debug, Clone, PartialEq, Eq)]

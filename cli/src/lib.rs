@@ -22,7 +22,7 @@ use commands::{cluster, connect, install, network, overlay, prune, repair, sandb
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::privileges::require_root;
-use networks::prune::wait_for_deleted_sandboxes;
+use networks::remove::prune::wait_for_deleted_sandboxes;
 use output::{Output, Style, escape_control_characters};
 use serde_json::json;
 use system::process::is_root;

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use clap::Args;
 use clap_complete::ArgValueCandidates;
 use model::Mac;
-use networks::endpoint_options::parse_mac;
+use networks::connect::endpoint_options::parse_mac;
 use networks::target::Selector;
 
 use super::candidates;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;
-use networks::prune::Keep;
+use networks::remove::prune::Keep;
 
 use super::candidates;
 use super::parsers::unsupported;

@@ -72,7 +72,7 @@ fn variables_replace_missing_options() {
 fn prune_has_options() {
     let expected = PruneArguments {
         network: Some("net1".into()),
-        keep: ["a:eth1", "b"].map(|text| networks::prune::Keep::parse(text).unwrap()).into(),
+        keep: ["a:eth1", "b"].map(|text| networks::remove::prune::Keep::parse(text).unwrap()).into(),
         dry_run: true,
         ..PruneArguments::default()
     };

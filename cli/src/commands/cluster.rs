@@ -11,8 +11,8 @@ use agent_protocol::{CONFIG_FILE, Problem, VXLAN_PORT};
 use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::runtime::Runtime;
-use networks::agent;
-use networks::membership::{self, Removed, Started};
+use networks::cluster::agent;
+use networks::cluster::membership::{self, Removed, Started};
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;

@@ -7,7 +7,7 @@ use libcni::container;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
 use model::Owner;
-use networks::agent;
+use networks::cluster::agent;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -7,10 +7,10 @@ use libcni::id::short_id;
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use libcni::sandbox::short_name;
+use networks::create::adopt::{self, is_of_other_hosts};
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{check_removable, remove_network};
-use networks::shared::{self, is_of_other_hosts};
 use networks::store::{self, podman::is_here};
 use serde_json::{Value, json};
 use system::progress;
@@ -36,7 +36,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
             // Like Docker: with --force, a missing network is no error.
             Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
             // `ls` lists it, so a script may pass it.
-            Err(_) if shared::find(runtime, argument).is_some() => {
+            Err(_) if adopt::find(runtime, argument).is_some() => {
                 eprintln!("note: {argument} exists only on other hosts; remove it there");
                 continue;
             }
@@ -72,7 +72,7 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
     let mut networks = store::networks(runtime)?;
-    networks.extend(shared::list(runtime, &networks));
+    networks.extend(adopt::list(runtime, &networks));
     let attachments = runtime.readable_attachments()?;
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // The fields of a network, for headings: there may be no line. The default networks always exist.
@@ -160,7 +160,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
     let (mut networks, mut errors) = (Vec::new(), Vec::new());
     for argument in &arguments.networks {
-        match store::needed_network(runtime, argument).or_else(|error| shared::find(runtime, argument).ok_or(error)) {
+        match store::needed_network(runtime, argument).or_else(|error| adopt::find(runtime, argument).ok_or(error)) {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }

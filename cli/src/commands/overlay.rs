@@ -3,7 +3,7 @@
 use agent_protocol::Problem;
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use cni::Error;
-use networks::agent;
+use networks::cluster::agent;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;

@@ -7,7 +7,7 @@ use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use libcni::sandbox::short_name;
-use networks::prune::{self, PruneOptions, Report};
+use networks::remove::prune::{self, PruneOptions, Report};
 use networks::remove::remove_unused;
 use serde_json::{Value, json};
 

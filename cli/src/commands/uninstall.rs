@@ -3,7 +3,7 @@
 use cni::{Code, Error};
 use libcni::runtime::Runtime;
 use networks::privileges::require_root;
-use networks::uninstall::{self, Cleared};
+use networks::remove::uninstall::{self, Cleared};
 use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;

@@ -18,10 +18,12 @@ use system::process::is_root;
 use system::programs::systemctl;
 use system::{progress, running};
 
+use crate::cluster::{agent, definitions};
+use crate::create::adopt;
 use crate::daemon_socket::{Listener, on_demand_daemons};
 use crate::properties::driver;
 use crate::repair::{Outcome, repair_attachments};
-use crate::{agent, cluster, shared, status, store};
+use crate::{readiness, store};
 
 /// Something that an administrator should correct.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -107,8 +109,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let name = &network.name;
         let containers: Vec<Attachment> = attached_to(&attachments, name).cloned().collect();
         // Its plugin would only repeat that the agent does not answer.
-        let is_cut_off = is_agent_down && cluster::definition(network).is_some();
-        if !is_cut_off && let Err(error) = status::status(runtime, network) {
+        let is_cut_off = is_agent_down && definitions::definition(network).is_some();
+        if !is_cut_off && let Err(error) = readiness::status(runtime, network) {
             report.problems.push(Problem::in_network(name, error));
         }
         report.problems.extend(container_problems(runtime, name, &containers, &attachments));
@@ -125,7 +127,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 pub struct NetworkReport {
     /// The network.
     pub network: NetworkConfig,
-    /// See [`status::status`].
+    /// See [`readiness::status`].
     pub has_status: bool,
     /// What cuts off its containers. Empty without root.
     pub problems: Vec<Problem>,
@@ -136,18 +138,18 @@ pub struct NetworkReport {
 /// # Errors
 /// If there is no such network, or no container can be connected to it.
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
-    let network = match shared::find(runtime, argument) {
-        Some(network) => shared::describe(&network.name).map(|_| network)?,
+    let network = match adopt::find(runtime, argument) {
+        Some(network) => adopt::describe(&network.name).map(|_| network)?,
         None => store::needed_network(runtime, argument)?,
     };
-    let has_status = status::status(runtime, &network)?;
+    let has_status = readiness::status(runtime, &network)?;
     let mut problems = Vec::new();
     if is_root() {
         let attachments = runtime.attachments()?;
         let containers: Vec<Attachment> = attached_to(&attachments, &network.name).cloned().collect();
         problems = container_problems(runtime, &network.name, &containers, &attachments);
 
-        if let Some(definition) = cluster::definition(&network) {
+        if let Some(definition) = definitions::definition(&network) {
             let (status, _) = agent::status(true)?;
             problems.extend(cluster_problems(&status, std::slice::from_ref(&network), Some(definition.vni)));
         }
@@ -180,7 +182,7 @@ fn container_problems(runtime: &Runtime, network: &str, containers: &[Attachment
 /// The problems that the agent reports, and the hosts that do not answer: all, or those that concern one network.
 fn cluster_problems(status: &Status, networks: &[NetworkConfig], only: Option<Vni>) -> Vec<Problem> {
     let vnis: Vec<_> =
-        networks.iter().filter_map(|network| Some((cluster::definition(network)?.vni, &network.name))).collect();
+        networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
     let name_of =
         |vni: Option<Vni>| vnis.iter().find(|(other, _)| Some(*other) == vni).map(|(_, name)| (*name).clone());
     let selected =
@@ -213,7 +215,7 @@ impl Report {
     /// Adds `overlay-agent` and the other hosts. Returns whether the agent is needed, and does not answer.
     fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
         let is_needed = Path::new(CONFIG_FILE).exists()
-            || networks.iter().any(|network| cluster::definition(network).is_some())
+            || networks.iter().any(|network| definitions::definition(network).is_some())
             || matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_));
         let state = match is_needed.then(|| agent::status(true)) {
             None => "not needed",

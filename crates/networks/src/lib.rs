@@ -2,45 +2,51 @@
 //! Docker.
 //!
 //! Actions take their own options and return what they have done. They parse no command line, and print only warnings.
+//!
+//! A module imports only modules in rows below it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`watch`] | `cnm repair --watch` |
+//! | [`health`] | `cnm status` |
+//! | [`repair`] | restores what other programs have changed |
+//! | [`connect`] | connects, disconnects and checks containers |
+//! | [`create`] | creates networks: settings, defaults, subnet pools and checks |
+//! | [`remove`] | removes networks, prunes, and uninstalls |
+//! | [`readiness`] | whether containers can be connected to a network |
+//! | [`ingress`] | lets a host without a container take part in an overlay |
+//! | [`podman_copies`] | copies of podman's overlays |
+//! | [`cluster`] | requests to `overlay-agent`, membership, and the definitions of overlays |
+//! | [`target`] | finds the network, the sandbox and the attachment that the user names |
+//! | [`subnets`] | the subnets that networks and the host use |
+//! | [`store`] | finds the networks of CNI, podman and Docker |
+//! | [`properties`] | the driver, scope and address families of a network |
+//! | [`new_network`] | translates the options of Docker and podman to a CNI configuration |
+//! | [`mtu`] | the MTU of new bridge networks |
+//! | [`error`] | the error of a new network |
+//! | [`privileges`] | checks that the user is root |
+//! | [`readable`] | JSON with its keys in the usual order |
+//! | `daemon_socket` | whether a daemon runs |
+//! | `misspelling` | the word that was probably meant |
 
-pub mod agent;
-pub mod attach;
-pub mod checks;
 pub mod cluster;
-mod concurrent_del;
 pub mod connect;
 pub mod create;
 mod daemon_socket;
-mod default_bridge;
-pub mod defaults;
-mod dhcp_lease;
-pub mod endpoint_options;
 pub mod error;
-mod follow_podman;
-mod gateway_order;
 pub mod health;
-mod host_addresses;
-pub mod host_ports;
 pub mod ingress;
-pub mod membership;
 mod misspelling;
 pub mod mtu;
 pub mod new_network;
 pub mod podman_copies;
-mod pool;
 pub mod privileges;
 pub mod properties;
-pub mod prune;
 pub mod readable;
-mod refused_packets;
+pub mod readiness;
 pub mod remove;
 pub mod repair;
-pub mod settings;
-pub mod shared;
-pub mod status;
 pub mod store;
 pub mod subnets;
 pub mod target;
-pub mod uninstall;
-mod unknown_keys;
 pub mod watch;

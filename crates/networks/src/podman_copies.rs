@@ -1,5 +1,5 @@
 //! Copies of podman's overlays. podman does not notify its drivers when it removes a network, so
-//! `follow_podman` compares the networks with these.
+//! `repair::follow_podman` compares the networks with these.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,8 @@ use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, is_rootless_podman};
 use system::file::{self, Access, Durability};
 
-use crate::{cluster, store};
+use crate::cluster::definitions;
+use crate::store;
 
 /// Has the CNI configuration of each network, in a file with its name.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
@@ -30,7 +31,7 @@ pub fn has_copy(network: &str) -> bool {
 /// If the networks cannot be read.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
-    networks.retain(|network| network.metadata.origin == Origin::Podman && cluster::definition(network).is_some());
+    networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::definition(network).is_some());
     Ok(networks)
 }
 
@@ -42,8 +43,9 @@ pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<Net
         let copy = NetworkConfig::from_saved(&fs::read(&file).ok()?, &runtime.config_dir).ok()?;
         Some(NetworkConfig { file, ..copy })
     };
-    let is_current =
-        |copy: &NetworkConfig| overlays.iter().any(|network| cluster::definition(network) == cluster::definition(copy));
+    let is_current = |copy: &NetworkConfig| {
+        overlays.iter().any(|network| definitions::definition(network) == definitions::definition(copy))
+    };
     files.filter(|_| !is_rootless_podman()).filter_map(read).filter(|copy| !is_current(copy)).collect()
 }
 

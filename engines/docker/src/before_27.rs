@@ -15,7 +15,7 @@ use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
 use linux::named_netns;
 use model::{Kernel, LinkName, Netns, Owner};
-use networks::attach::Connector;
+use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 

@@ -11,7 +11,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::lock;
 use linux::named_netns;
 use model::LockMode;
-use networks::prune::{PruneOptions, prune};
+use networks::remove::prune::{PruneOptions, prune};
 use networks::store::{self, docker as saved};
 
 use crate::api::{self, NetworkInfo};

@@ -13,14 +13,17 @@ use libcni::configuration::NetworkConfig;
 use libcni::id::short_id;
 use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
-use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
+use networks::cluster::definitions;
+use networks::create::checks::{
+    check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use,
+};
 use networks::error::Cause;
 use networks::new_network::{Driver, INTERFACE_PREFIX};
 use networks::privileges::quote;
 use networks::remove::remove_network;
 use networks::store::docker::{self as saved, DockerNetwork};
 use networks::subnets::{self, find_overlap};
-use networks::{cluster, ingress, store};
+use networks::{ingress, store};
 use serde_json::{Value, json};
 
 use crate::api;
@@ -254,7 +257,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     network.ranges = info.ipam.config.iter().filter_map(|config| config.ip_range).collect();
     network.labels = info.labels;
     let mut new = network.to_new_network();
-    cluster::take_over(&mut new);
+    definitions::take_over(&mut new);
     network.options = new.options;
 
     let networks = store::networks(runtime)?;
@@ -264,7 +267,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
     check_bridge(&cni, &networks)?;
     network.write()?;
-    cluster::define(&cni);
+    definitions::define(&cni);
     Ok(cni)
 }
 

@@ -9,7 +9,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{Sandbox, lock};
 use linux::Linux;
 use model::{LockMode, Owner};
-use networks::attach::Connector;
+use networks::connect::attach::Connector;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
 use networks::podman_copies::has_copy;

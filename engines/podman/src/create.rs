@@ -4,13 +4,16 @@ use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::{Metadata, Origin};
 use libcni::runtime::Runtime;
-use networks::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use};
-use networks::defaults::{Choices, Defaults};
+use networks::cluster::definitions;
+use networks::create::checks::{
+    check_bridge, check_bursts, check_configuration, complete_subnets, has_dns, name_in_use,
+};
+use networks::create::defaults::{Choices, Defaults};
+use networks::create::settings::Settings;
 use networks::error::NetworkError;
 use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families};
-use networks::settings::Settings;
 use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
-use networks::{cluster, mtu, store};
+use networks::{mtu, store};
 use serde_json::{Value, json};
 
 use crate::rootless::check_driver;
@@ -71,8 +74,8 @@ fn complete(
     }
 
     let mut new = network.to_new_network(driver);
-    cluster::take_over(&mut new);
-    for key in cluster::OPTIONS {
+    definitions::take_over(&mut new);
+    for key in definitions::OPTIONS {
         if let Some(value) = new.options.get(key) {
             document["options"][key] = json!(value);
         }
@@ -98,7 +101,7 @@ fn complete(
     let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE);
     new.dns = wants_dns && has_dns(runtime);
     document["dns_enabled"] = json!(new.dns);
-    if driver == Driver::Bridge && !cluster::MTU.iter().any(|name| new.options.contains_key(*name)) {
+    if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
         // Rootless podman has another way out than this process, so the first container's `setup` chooses the value.
         document["options"]["mtu"] = json!("0");
     }
@@ -110,7 +113,7 @@ fn complete(
     let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
     check_bridge(&network, &networks)?;
     check_configuration(runtime, &network)?;
-    cluster::define(&NetworkConfig {
+    definitions::define(&NetworkConfig {
         metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() },
         ..network
     });

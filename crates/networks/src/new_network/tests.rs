@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use serde_json::json;
 
 use super::*;
-use crate::defaults;
+use crate::create::defaults;
 
 fn network(driver: Driver, subnets: &[&str], options: &[(&str, &str)]) -> NewNetwork {
     let subnet = |subnet: &&str| NewSubnet { subnet: subnet.parse().unwrap(), gateway: None, range: None };

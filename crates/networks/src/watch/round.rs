@@ -11,8 +11,9 @@ use system::log;
 
 use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
 use super::failures::{Failures, Subject};
+use crate::ingress;
+use crate::repair::follow_podman;
 use crate::repair::{Outcome, repair_attachments};
-use crate::{follow_podman, ingress};
 
 /// How many names of networks a line of the log has.
 const NAMES_IN_LOG: usize = 5;

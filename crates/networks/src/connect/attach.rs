@@ -10,7 +10,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
-use crate::gateway_order::GatewayOrder;
+use crate::connect::gateway_order::GatewayOrder;
 
 /// The locks of a network and a sandbox. While it exists, no other process of cnm removes the network, or connects or
 /// disconnects the sandbox.

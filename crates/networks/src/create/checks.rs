@@ -11,13 +11,13 @@ use libcni::runtime::{ContainerVariables, Runtime};
 use model::Family;
 use serde_json::{Value, json};
 
+use crate::create::pool::{derived_overlay_subnet, derived_ula};
+use crate::create::settings::Settings;
 use crate::error::{Cause, NetworkError};
 use crate::mtu;
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, LIMITS, name_option};
 use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
-use crate::pool::{derived_overlay_subnet, derived_ula};
-use crate::settings::Settings;
-use crate::status::{check_plugins, is_invalid_configuration};
+use crate::readiness::{check_plugins, is_invalid_configuration};
 use crate::subnets::{self, UsedSubnet, find_overlap};
 
 /// The error if a network has the name of an existing one.

@@ -6,9 +6,10 @@ use libcni::configuration::{NetworkConfig, find_network};
 use libcni::runtime::Runtime;
 use serde::Deserialize;
 
+use crate::cluster::{agent, definitions};
 use crate::create::{CreateOptions, create};
 use crate::new_network::{Driver, NewNetwork};
-use crate::{agent, cluster, store};
+use crate::store;
 
 #[derive(Deserialize)]
 struct Response {
@@ -20,7 +21,7 @@ pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let shared = agent::ask::<Response>(&Request::Networks {}).map(|response| response.networks).unwrap_or_default();
     let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
     let describe = |network: &SharedNetwork| {
-        let conflist = cluster::to_new_network(network).conflist().ok()?;
+        let conflist = definitions::to_new_network(network).conflist().ok()?;
         NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir).ok()
     };
     missing.filter_map(describe).collect()
@@ -46,10 +47,10 @@ pub fn is_of_other_hosts(network: &NetworkConfig) -> bool {
 /// If it needs another command. The error names it: a network of `cnm` would take the name from the engine.
 pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
     let missing = Error::config(format!("network {name} exists only on other hosts"));
-    let Some(network) = cluster::find(name) else { return Err(missing.with_details("try again")) };
+    let Some(network) = definitions::find(name) else { return Err(missing.with_details("try again")) };
     let subnets: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
     let advice = match network.creator {
-        Some(Creator::Cnm(_)) => return Ok(cluster::to_new_network(&network)),
+        Some(Creator::Cnm(_)) => return Ok(definitions::to_new_network(&network)),
         Some(Creator::Podman) => {
             format!("it belongs to podman; run here, too: podman network create -d overlay {name}")
         }

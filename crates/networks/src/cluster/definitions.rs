@@ -13,7 +13,7 @@ use model::default_host_prefix;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::agent;
+use crate::cluster::agent;
 use crate::new_network::{Driver, NewNetwork, NewSubnet, derived_vni};
 use crate::properties::is_internal;
 

@@ -1,16 +1,20 @@
 //! Whether sandboxes can be connected to a network now.
 
+pub(crate) mod default_bridge;
+pub(crate) mod host_addresses;
+pub(crate) mod refused_packets;
+pub(crate) mod unknown_keys;
+
 use cni::{ALL_PROBLEMS, Code, Command, Error, Version};
 use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::runtime::{ContainerVariables, Runtime};
 use serde_json::{Value, json};
 use system::process::is_root;
 
-use crate::host_addresses::check_host_addresses;
 use crate::new_network::options::name_option;
 use crate::privileges::require_root;
-use crate::refused_packets::check_forwarding;
-use crate::{default_bridge, unknown_keys};
+use crate::readiness::host_addresses::check_host_addresses;
+use crate::readiness::refused_packets::check_forwarding;
 
 /// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
 /// plugin exists and supports the network's version.

@@ -1,5 +1,9 @@
 //! Restores what other programs have changed since containers were connected.
 
+mod concurrent_del;
+mod dhcp_lease;
+pub(crate) mod follow_podman;
+
 use std::collections::HashSet;
 
 use cni::{Code, Error};
@@ -13,11 +17,11 @@ use linux::Linux;
 use model::Kernel;
 use serde_json::json;
 
-use crate::concurrent_del::undo_for_disconnected;
-use crate::endpoint_options::saved_options;
-use crate::gateway_order::GatewayOrder;
+use crate::connect::endpoint_options::saved_options;
+use crate::connect::gateway_order::GatewayOrder;
 use crate::privileges::quote;
-use crate::{dhcp_lease, follow_podman, ingress, podman_copies};
+use crate::repair::concurrent_del::undo_for_disconnected;
+use crate::{ingress, podman_copies};
 
 /// What was found and done for one attachment.
 pub enum Outcome {

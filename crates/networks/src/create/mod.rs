@@ -1,5 +1,11 @@
 //! Creates a network: writes its CNI configuration file.
 
+pub mod adopt;
+pub mod checks;
+pub mod defaults;
+mod pool;
+pub mod settings;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -10,15 +16,17 @@ use libcni::metadata::{CNM, CREATED_BY, IPAM_OPTIONS};
 use libcni::runtime::Runtime;
 use serde_json::{Value, json};
 
-use crate::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
-use crate::defaults::{Choices, Defaults};
+use crate::cluster::definitions;
+use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
+use crate::create::defaults::{Choices, Defaults};
+use crate::create::settings::Settings;
 use crate::error::NetworkError;
-use crate::host_addresses::check_host_addresses;
 use crate::new_network::options::{families, json_or_text, name_option};
 use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
-use crate::settings::Settings;
-use crate::status::{check_plugins, is_invalid_configuration};
-use crate::{cluster, default_bridge, ingress, mtu, store};
+use crate::readiness::default_bridge;
+use crate::readiness::host_addresses::check_host_addresses;
+use crate::readiness::{check_plugins, is_invalid_configuration};
+use crate::{ingress, mtu, store};
 
 /// The options of `docker network create` and `podman network create`.
 #[derive(Debug, Clone)]
@@ -102,7 +110,7 @@ fn create_with_options(
 
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
-    cluster::define(&network);
+    definitions::define(&network);
     if ingress::has_ingress(&network)
         && let Err(error) = ingress::join(runtime, &network)
     {
@@ -130,7 +138,7 @@ fn build_conflist(
         options,
         labels: flags.label.iter().cloned().collect(),
     };
-    cluster::take_over(&mut new);
+    definitions::take_over(&mut new);
     let from_options = families(&new.options)?;
     let families = [flags.ipv4.or(from_options[0]), flags.ipv6.or(from_options[1])];
     let flags = &without_unused_addresses(flags, families);

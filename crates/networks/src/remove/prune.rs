@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use system::progress;
 
 use crate::ingress::has_ingress;
-use crate::status::request_of_1_1_0;
+use crate::readiness::request_of_1_1_0;
 use crate::store;
 use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};
 

@@ -15,9 +15,11 @@ use model::{Change, ENCRYPTED_UNDERLAY, Kernel, LinkName, Netns, OVERLAY_AGENT_S
 use netfilter::HostFirewall;
 use system::lock::LOCK_FILES;
 
-use crate::prune::{self, PruneOptions};
+use crate::cluster::membership;
+use crate::readiness::default_bridge;
+use crate::remove::prune::{self, PruneOptions};
 use crate::remove::remove_network;
-use crate::{default_bridge, membership, store};
+use crate::store;
 
 /// The directories that cnm creates when it needs them, and shares with runtimes and other plugins.
 pub const STATE_DIRECTORIES: [&str; 6] = [

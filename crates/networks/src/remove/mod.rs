@@ -1,5 +1,8 @@
 //! Removes networks.
 
+pub mod prune;
+pub mod uninstall;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -15,11 +18,12 @@ use linux::Linux;
 use model::{LockMode, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Owner};
 use system::progress;
 
-use crate::prune::{PruneOptions, Pruner, Report};
-use crate::status::is_invalid_configuration;
-use crate::{cluster, ingress};
+use crate::cluster::definitions;
+use crate::ingress;
+use crate::readiness::is_invalid_configuration;
+use crate::remove::prune::{PruneOptions, Pruner, Report};
 
-/// Removes the networks that [`unused_networks`](crate::prune::unused_networks) has found. Continues after a failure.
+/// Removes the networks that [`prune::unused_networks`] has found. Continues after a failure.
 ///
 /// # Errors
 /// If another command holds the lock of the configurations for too long.
@@ -94,7 +98,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     host_local::delete_network(data_dir, name)?;
     system::file::remove(&network.file)
         .map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", network.file.display())))?;
-    if let Some(SharedNetwork { vni, .. }) = cluster::definition(network) {
+    if let Some(SharedNetwork { vni, .. }) = definitions::definition(network) {
         // `overlay-agent` notices it, and releases this host's subnet. Ignore errors: the file exists only with an
         // agent.
         for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER] {

@@ -14,7 +14,7 @@ use model::{Change, Family, Kernel, LinkName, Netns, Route};
 use libcni::cache::Attachment;
 use libcni::sandbox::Sandbox;
 
-use crate::endpoint_options::gateway_priority;
+use crate::connect::endpoint_options::gateway_priority;
 
 /// The code of errors about a difference, as with CHECK of the plugins.
 const DIFFERENCE: Code = Code::Other(100);

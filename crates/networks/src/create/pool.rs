@@ -111,7 +111,7 @@ pub(crate) fn derived_ula(network: &str) -> IpNet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Settings;
+    use crate::create::settings::Settings;
 
     fn pools(text: &str) -> Pools {
         Settings::parse(&format!("default-address-pools = {text}")).unwrap().pools()

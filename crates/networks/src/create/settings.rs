@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use system::text;
 
+use crate::create::pool::{Pool, Pools};
 use crate::misspelling::most_similar;
 use crate::new_network::{Driver, parse_driver};
-use crate::pool::{Pool, Pools};
 use crate::store::podman::DRIVERS;
 
 /// The file with the settings.

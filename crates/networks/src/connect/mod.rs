@@ -1,5 +1,10 @@
 //! Connects, disconnects and checks the container that a user names.
 
+pub mod attach;
+pub mod endpoint_options;
+pub(crate) mod gateway_order;
+pub mod host_ports;
+
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -14,16 +19,18 @@ use libcni::sandbox::lock;
 use model::{LockMode, Mac};
 use serde_json::json;
 
-use crate::attach::Connector;
-use crate::endpoint_options::DriverOptions;
-use crate::gateway_order::GatewayOrder;
-use crate::host_addresses::check_host_addresses;
-use crate::host_ports::check_host_ports;
+use crate::connect::attach::Connector;
+use crate::connect::endpoint_options::DriverOptions;
+use crate::connect::gateway_order::GatewayOrder;
+use crate::connect::host_ports::check_host_ports;
+use crate::create::adopt;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::driver;
-use crate::refused_packets::check_forwarding;
+use crate::readiness::host_addresses::check_host_addresses;
+use crate::readiness::refused_packets::check_forwarding;
+use crate::readiness::{default_bridge, unknown_keys};
+use crate::store;
 use crate::target::{DEFAULT_IFNAME, Selector, Target};
-use crate::{default_bridge, shared, store, unknown_keys};
 
 /// The options of `docker network connect`.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +59,7 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
-    shared::adopt(runtime, &selector.network)?;
+    adopt::adopt(runtime, &selector.network)?;
     let target = Target::new(runtime, &selector)?;
 
     // Read the network under its lock: another command may be removing it.

@@ -6,10 +6,10 @@ use cni::Error;
 use model::Family;
 use serde_json::Value;
 
+use crate::create::settings::FILE;
 use crate::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
 use crate::new_network::{Driver, complete_default_routes};
-use crate::settings::FILE;
 
 type OptionValues = BTreeMap<String, String>;
 

@@ -20,8 +20,9 @@ use system::file::{self, Access, Durability};
 use system::programs::{self, systemctl};
 use system::running::Signal;
 
+use crate::cluster::{agent, definitions};
 use crate::daemon_socket::Listener;
-use crate::{agent, cluster, store};
+use crate::store;
 
 /// How long the agent may need to start, and to get a response of another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -229,7 +230,7 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
     }
 
     wait_for_status(|_| true)?;
-    store::networks(runtime)?.iter().for_each(cluster::define);
+    store::networks(runtime)?.iter().for_each(definitions::define);
     Ok(Started::Running)
 }
 

@@ -1,0 +1,5 @@
+//! The cluster of hosts that run `overlay-agent`: requests to the agent, membership, and the definitions of overlays.
+
+pub mod agent;
+pub mod definitions;
+pub mod membership;
