@@ -1,13 +1,13 @@
 //! The Unix socket on which the agent answers other programs ([`agent_protocol`]).
 
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use agent_protocol::{Request, Response};
 use anyhow::{Context, bail};
+use system::socket::{Replace, listen};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
@@ -109,13 +109,9 @@ fn lock(path: &Path) -> anyhow::Result<File> {
 
 /// Creates the socket. Only root can connect to it.
 fn bind(path: &Path) -> io::Result<UnixListener> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o600))?;
-    Ok(listener)
+    let listener = listen(path, Replace::Always)?;
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
 }
 
 async fn accept_connections(listener: UnixListener, client: Client) {

@@ -13,6 +13,7 @@ use netfilter::GatewayRedirection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use system::daemon::watch_binary;
 use system::log;
+use system::socket::{Replace, listen};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
@@ -36,9 +37,9 @@ const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherited) -> io::Result<()> {
     let (socket, log) = (directory.socket(), directory.log());
-    // A killed resolver has left it.
-    let _ = fs::remove_file(&socket);
-    let listener = UnixListener::bind(&socket)?;
+    let listener = listen(&socket, Replace::Always)?;
+    listener.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
     // After the socket exists: a plugin that does not find it expects that the files are read later.
     for error in sandboxes.borrow_mut().update_all() {

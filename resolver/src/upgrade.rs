@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, UdpSocket};
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
@@ -13,6 +13,7 @@ use dns::{Directory, UNKNOWN_REQUEST};
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 use system::file::file_names;
 use system::running::{RunningProcess, Signal};
+use system::socket::{self, Framing};
 
 /// How long the running resolver may need for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,11 +90,8 @@ pub(crate) fn replace_22bfaad(directory: &Directory) -> io::Result<Vec<OwnedFd>>
 }
 
 fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
-    let mut stream = UnixStream::connect(directory.socket()).ok()?;
-    let process = RunningProcess::open(getsockopt(&stream, sockopt::PeerCredentials).ok()?.pid().try_into().ok()?, &[]);
-    let mut response = String::new();
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
-    stream.write_all(b"version").and_then(|()| stream.shutdown(Shutdown::Write)).ok()?;
-    stream.read_to_string(&mut response).ok()?;
+    let stream = UnixStream::connect(directory.socket()).ok()?;
+    let process = RunningProcess::open(socket::peer(&stream)?, &[]);
+    let response = socket::ask(&stream, "version", Framing::Shutdown, RESPONSE_TIMEOUT).ok()?;
     process.filter(|_| response.starts_with(UNKNOWN_REQUEST))
 }

@@ -12,8 +12,7 @@
 //! - `version`: like `ready`. The resolver of 22bfaad does not know it.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::Shutdown;
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use model::KernelError;
 use system::daemon::Daemon;
 use system::process::own_path;
 use system::programs;
+use system::socket::{self, Framing};
 
 use crate::directory::Directory;
 use crate::upgrade;
@@ -47,16 +47,10 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 
 /// Sends a request to the running resolver. `None` if none is running, or if it has just ended.
 pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
-    let exchange = || -> io::Result<Option<String>> {
-        let mut stream = UnixStream::connect(directory.socket())?;
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        stream.write_all(request.as_bytes())?;
-        stream.shutdown(Shutdown::Write)?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(Some(answer).filter(|answer| !answer.is_empty()))
-    };
-    match exchange() {
+    let response = UnixStream::connect(directory.socket())
+        .and_then(|stream| socket::ask(&stream, request, Framing::Shutdown, RESPONSE_TIMEOUT));
+    match response {
+        Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
         // A killed process accepts connections until the kernel has closed its sockets.
         Err(error)
             if matches!(
@@ -69,7 +63,7 @@ pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>
         {
             Ok(None)
         }
-        answer => answer.map_err(|error| KernelError::io(format!("ask {PROGRAM}"), &error)),
+        Err(error) => Err(KernelError::io(format!("ask {PROGRAM}"), &error)),
     }
 }
 

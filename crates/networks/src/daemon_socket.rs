@@ -4,9 +4,8 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::PeerCredentials;
 use system::running::RunningProcess;
+use system::socket::peer;
 
 /// What is behind the socket of a daemon.
 #[derive(Debug)]
@@ -22,10 +21,7 @@ pub(crate) enum Listener {
 impl Listener {
     pub(crate) fn at(socket: &Path) -> Self {
         match UnixStream::connect(socket) {
-            Ok(stream) => {
-                let peer = getsockopt(&stream, PeerCredentials).ok();
-                Self::Running(peer.and_then(|peer| RunningProcess::open(peer.pid().try_into().ok()?, &[])))
-            }
+            Ok(stream) => Self::Running(peer(&stream).and_then(|id| RunningProcess::open(id, &[]))),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Self::Killed,
             Err(_) => Self::Absent,
         }

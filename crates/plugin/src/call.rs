@@ -1,7 +1,7 @@
 //! Opens the sandbox and the kernel for one call of a plugin, and reads its configuration.
 
 use std::cell::RefCell;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use cni::{Code, Error, Request};
 use lifecycle::{Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
+use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
 
@@ -37,19 +38,15 @@ pub(crate) fn open<T>(
 /// An agent that does not answer within this time counts as not running. It ends connections after the same time.
 const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends a line of JSON to `overlay-agent` on this host, and returns its answer.
+/// Sends a line of JSON to `overlay-agent` on this host, and returns its response.
 ///
 /// # Errors
 /// If it does not run, or does not answer within five seconds.
-pub fn ask_overlay_agent(question: &str) -> io::Result<String> {
-    let mut socket = UnixStream::connect(OVERLAY_AGENT_SOCKET)
+pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
+    let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
-    socket.set_read_timeout(Some(OVERLAY_AGENT_TIMEOUT))?;
-    socket.set_write_timeout(Some(OVERLAY_AGENT_TIMEOUT))?;
-    socket.write_all(format!("{question}\n").as_bytes())?;
-    let mut answer = String::new();
-    BufReader::new(socket).read_line(&mut answer)?;
-    if answer.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(answer) }
+    let response = socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT)?;
+    if response.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(response) }
 }
 
 /// Says who has an address that no container on the host's LAN may get: the host, or its router.

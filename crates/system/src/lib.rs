@@ -1,4 +1,4 @@
-//! Processes, daemons, files, locks and logs.
+//! Processes, daemons, sockets, files, locks and logs.
 //!
 //! | module | contents |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
 //! | [`notify`] | reports to systemd that a daemon is ready |
+//! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
 //! | [`running`] | finds and signals processes that this one has not started |
 //! | [`upgrade`] | starts a daemon of an earlier release again |
@@ -28,6 +29,7 @@ pub mod process;
 pub mod programs;
 pub mod progress;
 pub mod running;
+pub mod socket;
 pub mod text;
 pub mod trace;
 pub mod upgrade;

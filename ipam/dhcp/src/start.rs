@@ -1,16 +1,16 @@
 //! Asks the daemon, and starts it if it does not run.
 
 use std::fs;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use cni::json::{Json, Node};
 use cni::{Code, Error};
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use system::daemon::Daemon;
 use system::running::RunningProcess;
+use system::socket::{self, Framing};
 
 use crate::socket::{leases_folder, lock, log_file};
 
@@ -38,7 +38,7 @@ impl Agent<'_> {
         // The process may end when it has no lease left, just before it accepts the connection.
         for _ in 0..3 {
             let stream = self.connect().map_err(failed)?;
-            match exchange(&stream, request) {
+            match socket::ask(&stream, &request.to_string(), Framing::Line, ANSWER_LIMIT) {
                 Ok(answer) if answer.is_empty() => {}
                 Ok(answer) if answer.starts_with("HTTP/") => return Err(self.reference_daemon_error(&stream)),
                 Ok(answer) => return read_answer(&answer),
@@ -82,8 +82,8 @@ impl Agent<'_> {
 
     /// The error if the daemon of the reference plugin answers: which service to stop.
     fn reference_daemon_error(&self, stream: &UnixStream) -> Error {
-        let id = getsockopt(stream, PeerCredentials).map_or(0, |peer| peer.pid());
-        let unit = RunningProcess::open(id.cast_unsigned(), &[]).and_then(|process| process.service());
+        let id = socket::peer(stream).unwrap_or_default();
+        let unit = RunningProcess::open(id, &[]).and_then(|process| process.service());
         let advice = match unit {
             Some(unit) => format!("stop it, and its socket if it has one: systemctl disable --now {unit} {}", unit.replace(".service", ".socket")),
             // systemd has created the socket.
@@ -110,14 +110,6 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
 
-fn exchange(mut stream: &UnixStream, request: &Json) -> io::Result<String> {
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    stream.write_all(format!("{request}\n").as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
-
 fn read_answer(answer: &str) -> Result<Json, Error> {
     let json = Json::parse(answer.as_bytes())?;
     let node = Node::root(&json);
@@ -129,17 +121,16 @@ fn read_answer(answer: &str) -> Result<Json, Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader};
+    use std::io::{BufRead, BufReader, Write};
     use std::thread;
 
     use super::*;
-    use crate::socket::listen;
 
     #[test]
     fn the_reference_plugin_s_daemon_is_recognised() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("dhcp.sock");
-        let listener = listen(&socket).unwrap();
+        let listener = socket::listen(&socket, socket::Replace::IfStale).unwrap();
         let server = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             BufReader::new(&stream).read_line(&mut String::new()).unwrap();
