@@ -44,11 +44,12 @@ mod upstream;
 use std::fs::File;
 use std::io;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dns::Directory;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::log;
+use system::wait::wait_until;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use upgrade::Inherited;
@@ -56,7 +57,9 @@ use upgrade::Inherited;
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
 const MOST_FILES: rlim_t = 1 << 20;
 /// How long another instance may need to end.
-const END_LIMIT: Duration = Duration::from_secs(2);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two attempts to take its lock. flock(2) has no timeout.
+const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs the program until no container needs it.
 #[must_use]
@@ -100,7 +103,8 @@ fn run() -> io::Result<()> {
     descriptors.extend(upgrade::replace_22bfaad(&directory)?);
     let mut inherited = Inherited::new(descriptors);
     let lock_file = inherited.lock.take().map_or_else(|| File::open(directory.path()), Ok)?;
-    if !lock(&lock_file) {
+    // The lock prevents that two resolvers run.
+    if !wait_until(END_TIMEOUT, LOCK_INTERVAL, || lock_file.try_lock().is_ok()) {
         return Ok(());
     }
 
@@ -110,17 +114,4 @@ fn run() -> io::Result<()> {
     }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
-}
-
-/// Prevents that two resolvers run. Returns `false` if there is another one.
-#[expect(clippy::disallowed_methods, reason = "no event tells that another process does not end")]
-fn lock(directory: &File) -> bool {
-    let start = Instant::now();
-    while directory.try_lock().is_err() {
-        if start.elapsed() > END_LIMIT {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    true
 }

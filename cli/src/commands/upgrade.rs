@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni::Error;
 use libcni::repair::RepairMode;
@@ -14,6 +14,7 @@ use system::file::is_same_file;
 use system::programs;
 use system::running::{self, RunningProcess, Signal};
 use system::upgrade::Relaunch;
+use system::wait::wait_until;
 
 use super::repair::repair_containers;
 use crate::output::{Output, Style};
@@ -28,7 +29,7 @@ pub(super) const DOCKER_UNIT: &str = "cnm-overlay.socket";
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a resolver may need to take over from the previous one.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two looks at the processes.
+/// The pause between two looks at the processes. No event reports that one has executed another binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
@@ -42,7 +43,7 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
     let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
     let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
     // Daemons after 22bfaad execute their new binaries by themselves.
-    wait_until(RESTART_TIMEOUT, || !daemons.iter().any(OldDaemon::is_still_old));
+    wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
     let mut replaced = Vec::new();
     for daemon in daemons {
         let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
@@ -71,19 +72,6 @@ pub(super) fn systemctl(arguments: &[&str]) -> io::Result<String> {
 /// Restarts a unit if it runs. `systemctl try-restart` fails for one that does not exist.
 fn try_restart(unit: &str) -> io::Result<()> {
     if systemctl(&["is-active", unit]).is_ok() { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
-}
-
-/// Waits until a condition is true. Returns `false` after the timeout.
-fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
-    let start = Instant::now();
-    while !condition() {
-        if start.elapsed() > timeout {
-            return false;
-        }
-        #[expect(clippy::disallowed_methods, reason = "no event reports that a process has executed another binary")]
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
 }
 
 /// The daemons of cnm.
@@ -145,7 +133,7 @@ impl OldDaemon {
         }
         if *kind == Kind::Resolver {
             Relaunch::of(process, program)?.start()?;
-            let has_ended = wait_until(TAKEOVER_TIMEOUT, || !self.is_still_old());
+            let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
             return if has_ended { Ok(()) } else { Err(io::Error::other("the new one has not taken over")) };
         }
         if let Some(unit) = main_process_of_service(process) {
@@ -165,7 +153,8 @@ impl OldDaemon {
         let is_successor = |other: RunningProcess| {
             is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
         };
-        let is_restarted = wait_until(RESTART_TIMEOUT, || running::list().is_ok_and(|mut all| all.any(is_successor)));
+        let is_restarted =
+            wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || running::list().is_ok_and(|mut all| all.any(is_successor)));
         if is_restarted { Ok(()) } else { relaunch.start() }
     }
 }

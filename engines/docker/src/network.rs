@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use cni::{Code, Error};
 use ipnet::IpNet;
@@ -25,6 +24,7 @@ use networks::store::docker::{self as saved, DockerNetwork};
 use networks::subnets::{self, find_overlap};
 use networks::{ingress, store};
 use serde_json::{Value, json};
+use system::wait::try_wait_until;
 
 use crate::api;
 use crate::clean_up::disconnect;
@@ -131,14 +131,10 @@ pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Resul
     if !ingress::has_ingress(&network.to_cni(&runtime.config_dir)?) {
         return Ok(());
     }
-    let start = Instant::now();
-    while network.file().exists()
-        && start.elapsed() < CREATION_TIME
-        && api::network(&network.id, api::TIMEOUT)?.is_none()
-    {
-        #[expect(clippy::disallowed_methods, reason = "Docker does not call the driver again, and no container waits")]
-        thread::sleep(CREATION_INTERVAL);
-    }
+    // Docker does not call the driver again when it has created the network.
+    try_wait_until(CREATION_TIME, CREATION_INTERVAL, || {
+        Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
+    })?;
     ingress::join(runtime, &complete(runtime, network)?)
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use agent_protocol::status::Status;
 use agent_protocol::token::Token;
@@ -19,6 +19,7 @@ use system::daemon::has_systemd;
 use system::file::{self, Access, Durability};
 use system::programs::{self, systemctl};
 use system::running::Signal;
+use system::wait::wait_until;
 
 use crate::cluster::{agent, definitions};
 use crate::daemon_socket::Listener;
@@ -26,7 +27,7 @@ use crate::store;
 
 /// How long the agent may need to start, and to get a response of another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The pause between two requests meanwhile.
+/// The pause between two requests meanwhile. The agent reports no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many hosts a token names.
 const TOKEN_SEEDS: usize = 3;
@@ -239,13 +240,13 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
 /// # Errors
 /// If the agent does not answer then.
 fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<Option<Status>, Error> {
-    let start = Instant::now();
-    while start.elapsed() < CONTACT_TIMEOUT {
-        if let Some(status) = agent::ask(&Request::Status {}).ok().filter(&is_wanted) {
-            return Ok(Some(status));
-        }
-        #[expect(clippy::disallowed_methods, reason = "the agent reports no events")]
-        std::thread::sleep(POLL_INTERVAL);
+    let mut status = None;
+    wait_until(CONTACT_TIMEOUT, POLL_INTERVAL, || {
+        status = agent::ask(&Request::Status {}).ok().filter(&is_wanted);
+        status.is_some()
+    });
+    if status.is_some() {
+        return Ok(status);
     }
     Ok(Some(agent::status(false)?.0).filter(is_wanted))
 }

@@ -6,7 +6,7 @@
 //! the plugins of cnm created for it are deleted here.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni::{Code, Command, Error};
 use libcni::cache::{Attachment, NetnsState};
@@ -19,6 +19,7 @@ use linux::Linux;
 use model::{LockMode, Owner};
 use serde_json::{Value, json};
 use system::progress;
+use system::wait::try_wait_until;
 
 use crate::ingress::has_ingress;
 use crate::readiness::request_of_1_1_0;
@@ -112,17 +113,13 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     }
 
     dns::close_deleted_sandboxes();
-    let start = Instant::now();
-    while start.elapsed() < DELETION_TIMEOUT {
+    // No event reports that a macvlan's namespace was deleted.
+    try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
         deleted.retain(|attachment| connected.iter().any(|endpoint| is_of(attachment, endpoint)));
-        if deleted.is_empty() {
-            break;
-        }
-        #[expect(clippy::disallowed_methods, reason = "no event reports that a macvlan's namespace was deleted")]
-        std::thread::sleep(DELETION_INTERVAL);
-    }
-    Ok(())
+        Ok(deleted.is_empty())
+    })
+    .map(drop)
 }
 
 /// The networks of `cnm network create` that no container uses.

@@ -1,0 +1,30 @@
+//! Waits for a condition that no event reports. An ordinary ADD must not use this.
+
+use std::convert::Infallible;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Tests a condition, with a pause of `interval`, until it is true. Returns `false` after the timeout.
+pub fn wait_until(timeout: Duration, interval: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    try_wait_until(timeout, interval, || Ok::<_, Infallible>(condition())) == Ok(true)
+}
+
+/// Like [`wait_until`], for a test that can fail.
+///
+/// # Errors
+/// The first error of `condition`.
+pub fn try_wait_until<E>(
+    timeout: Duration,
+    interval: Duration,
+    mut condition: impl FnMut() -> Result<bool, E>,
+) -> Result<bool, E> {
+    let start = Instant::now();
+    while !condition()? {
+        if start.elapsed() > timeout {
+            return Ok(false);
+        }
+        #[expect(clippy::disallowed_methods, reason = "each caller says why no event reports its condition")]
+        thread::sleep(interval);
+    }
+    Ok(true)
+}
