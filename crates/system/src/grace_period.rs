@@ -5,13 +5,14 @@
 //! cannot delegate the wait. Then the caller waits.
 
 use std::fs;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::libc;
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 use crate::process::{pidfd, prepare_child};
 
@@ -86,23 +87,9 @@ impl ParkedSocket {
         }
 
         let (receiver, sender) = UnixDatagram::pair().ok()?;
-        send_descriptors(&sender, [socket.as_raw_fd(), receiver.as_raw_fd()]).then_some(())?;
+        let rights = ControlMessage::ScmRights(&[socket.as_raw_fd(), receiver.as_raw_fd()]);
+        sendmsg::<()>(sender.as_raw_fd(), &[], &[rights], MsgFlags::MSG_DONTWAIT, None).ok()?;
         // Closing the sender starts the collector, so the receiver is closed first.
         Some(Self { _pair: (receiver, sender) })
-    }
-}
-
-/// Sends two descriptors in an empty datagram. `sendmsg` of nix needs an allocator that aligns vectors of bytes.
-fn send_descriptors(socket: &UnixDatagram, descriptors: [RawFd; 2]) -> bool {
-    #[repr(C)]
-    struct Rights(libc::cmsghdr, [RawFd; 2]);
-
-    // SAFETY: zeroes are valid values of both headers. The message refers only to `rights`, which outlives the call.
-    unsafe {
-        let (mut rights, mut message) = (Rights(std::mem::zeroed(), descriptors), std::mem::zeroed::<libc::msghdr>());
-        (rights.0.cmsg_level, rights.0.cmsg_type) = (libc::SOL_SOCKET, libc::SCM_RIGHTS);
-        rights.0.cmsg_len = size_of::<Rights>() as _;
-        (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
-        libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_DONTWAIT) == 0
     }
 }

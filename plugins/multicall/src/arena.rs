@@ -9,6 +9,10 @@ use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// The start and the size of each piece are multiples of this, as with malloc(3). nix relies on it: it casts vectors of
+/// bytes to the headers of control messages.
+const ALIGNMENT: usize = 16;
+
 /// An allocator with a block of `SIZE` bytes. In a `static`, the kernel provides a page of the block only when it is
 /// used.
 #[derive(Debug)]
@@ -43,8 +47,8 @@ impl<const SIZE: usize> Arena<SIZE> {
         let base = self.base().addr();
         let mut used = self.used.load(Ordering::Relaxed);
         loop {
-            let start = (base + used).next_multiple_of(layout.align()) - base;
-            let end = start.checked_add(layout.size()).filter(|&end| end <= SIZE)?;
+            let start = (base + used).next_multiple_of(layout.align().max(ALIGNMENT)) - base;
+            let end = start.checked_add(layout.size().next_multiple_of(ALIGNMENT)).filter(|&end| end <= SIZE)?;
             match self.used.compare_exchange_weak(used, end, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => return Some((start, self.highest.fetch_max(end, Ordering::AcqRel))),
                 Err(current) => used = current,
@@ -54,7 +58,7 @@ impl<const SIZE: usize> Arena<SIZE> {
 
     /// The offset after a piece of the block.
     fn end(&self, pointer: *mut u8, size: usize) -> usize {
-        pointer.addr() - self.base().addr() + size
+        pointer.addr() - self.base().addr() + size.next_multiple_of(ALIGNMENT)
     }
 }
 
@@ -96,8 +100,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             return unsafe { System.dealloc(pointer, layout) };
         }
         // Only the last piece can be used again. Others stay reserved until the process ends.
-        let end = self.end(pointer, layout.size());
-        let _ = self.used.compare_exchange(end, end - layout.size(), Ordering::AcqRel, Ordering::Relaxed);
+        let (start, end) = (self.end(pointer, 0), self.end(pointer, layout.size()));
+        let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
@@ -105,8 +109,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             // SAFETY: it came from the system's allocator, with this layout.
             return unsafe { System.realloc(pointer, layout, size) };
         }
-        let end = self.end(pointer, layout.size());
-        let grown = end - layout.size() + size;
+        let (end, grown) = (self.end(pointer, layout.size()), self.end(pointer, size));
         let last = grown <= SIZE && self.used.compare_exchange(end, grown, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if last {
             self.highest.fetch_max(grown, Ordering::AcqRel);
@@ -144,7 +147,7 @@ mod tests {
             // SAFETY: the layout is not empty, and the piece is `size` bytes long.
             let pointer = unsafe { arena.alloc(layout(size, align)) };
             assert!(arena.contains(pointer));
-            assert_eq!(pointer.addr() % align, 0);
+            assert_eq!(pointer.addr() % align.max(ALIGNMENT), 0);
             // SAFETY: as above.
             unsafe { pointer.write_bytes(mark, size) };
             pieces.push((pointer, size, mark));
@@ -172,6 +175,18 @@ mod tests {
             let moved = arena.realloc(first, layout(16, 8), 32);
             assert_ne!(moved, first);
             assert!(std::slice::from_raw_parts(moved, 16).iter().all(|&byte| byte == 7));
+        }
+    }
+
+    #[test]
+    fn pieces_of_odd_sizes_are_freed_in_reverse_order() {
+        let arena = Arena::<256>::empty();
+        // SAFETY: every pointer is used with the layout that it was given.
+        unsafe {
+            let (first, second) = (arena.alloc(layout(3, 1)), arena.alloc(layout(21, 1)));
+            arena.dealloc(second, layout(21, 1));
+            arena.dealloc(first, layout(3, 1));
+            assert_eq!(arena.alloc(layout(1, 1)), first);
         }
     }
 
