@@ -189,9 +189,13 @@ fn remove_file(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| failed("delete", path, &error))
 }
 
+/// Whether a file is a binary of cnm. Those of all releases contain the path of the host lock. The file is not
+/// executed, because it may be anything.
+pub(crate) fn is_own_binary(path: &Path) -> io::Result<bool> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).contains(LOCK_FILES[0]))
+}
+
 /// Those of the paths at which there is something else than a binary of cnm, also a symbolic link.
-///
-/// The binaries of all releases contain the path of the host lock. They are not executed, because they may be anything.
 fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
     let mut is_own_inode = HashMap::new();
     let mut foreign = Vec::new();
@@ -199,8 +203,7 @@ fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
         let Ok(metadata) = path.symlink_metadata() else { continue };
         let inode = (metadata.dev(), metadata.ino());
         if metadata.is_file() && !is_own_inode.contains_key(&inode) {
-            let content = fs::read(path).map_err(|error| failed("read", path, &error))?;
-            is_own_inode.insert(inode, String::from_utf8_lossy(&content).contains(LOCK_FILES[0]));
+            is_own_inode.insert(inode, is_own_binary(path).map_err(|error| failed("read", path, &error))?);
         }
         if is_own_inode.get(&inode) != Some(&true) {
             foreign.push(path);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dns::{Directory, OK, UNKNOWN_REQUEST};
-use netfilter::GatewayRedirection;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use system::daemon::watch_binary;
 use system::log;
@@ -20,8 +19,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
+use crate::handover::Inherited;
 use crate::sandboxes::Sandboxes;
-use crate::upgrade::{Inherited, VERSION_WITHOUT_HANDOVER};
+use crate::upgrade;
 
 /// How long a plugin may need to send its request.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
@@ -55,14 +55,9 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             accepted = listener.accept() => accepted,
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
+                upgrade::downgrade_if_22bfaad(&binary, sandboxes.paths())?;
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
-                let is_downgrade = binary.version.starts_with(VERSION_WITHOUT_HANDOVER);
-                if is_downgrade {
-                    // That resolver listens on port 53 of the gateways.
-                    GatewayRedirection::delete().unwrap_or_else(log::warn);
-                    sandboxes.delete_stateless_rules().into_iter().for_each(log::warn);
-                }
-                return Err(binary.execute(if is_downgrade { &[] } else { &descriptors }));
+                return Err(binary.execute(&descriptors));
             }
         };
         let Ok((stream, _)) = accepted else {

@@ -7,21 +7,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;
-use std::time::Duration;
 
 use netfilter::{GatewayClients, GatewayRedirection};
 use system::log;
-use tokio::task::spawn_local;
-use tokio::time::sleep;
 
 use crate::handler::{Handler, Place};
+use crate::handover::Inherited;
 use crate::listener::{Listener, REDIRECTED_PORT, Sockets};
 use crate::networks::Networks;
-use crate::upgrade::Inherited;
+use crate::upgrade;
 use crate::upstream::{PORT, Upstream};
-
-/// How long the sockets that 22bfaad has had at port 53 stay open, for the queries that they have received.
-const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// The file names of the networks that have each gateway.
 type NetworksByGateway = BTreeMap<IpAddr, Vec<String>>;
@@ -77,7 +72,9 @@ impl Gateways {
         match redirection.set(clients) {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
-                self.drain_port_53(&wanted, inherited);
+                for (&gateway, names) in &wanted {
+                    upgrade::drain_port_53(gateway, inherited, || self.handler(names));
+                }
             }
             Err(error) if self.has_redirected => log::warn(error),
             Err(error) => {
@@ -96,28 +93,16 @@ impl Gateways {
         for (&gateway, names) in wanted {
             if let Some(listener) = self.listeners.get(&gateway) {
                 listener.set_networks(names.clone());
-            } else if let Some(listener) = self.listen(gateway, port, names, inherited) {
+            } else if let Ok(sockets) = Sockets::bind((gateway, port).into(), inherited)
+                && let Ok(listener) = sockets.listen(self.handler(names))
+            {
                 self.listeners.insert(gateway, listener);
             }
         }
     }
 
-    fn listen(&self, gateway: IpAddr, port: u16, names: &[String], inherited: &mut Inherited) -> Option<Listener> {
-        let handler = Handler::new(Place::Gateway, names.to_vec(), &self.networks, &self.upstream);
-        Sockets::bind((gateway, port).into(), inherited).and_then(|sockets| sockets.listen(handler)).ok()
-    }
-
-    /// Answers the queries that wait in the previous resolver's sockets at port 53, and then closes these.
-    fn drain_port_53(&self, wanted: &NetworksByGateway, inherited: &mut Inherited) {
-        for (&gateway, names) in wanted {
-            if inherited.has_socket_at((gateway, PORT).into()) {
-                let listener = self.listen(gateway, PORT, names, inherited);
-                spawn_local(async move {
-                    sleep(DRAIN_TIME).await;
-                    drop(listener);
-                });
-            }
-        }
+    fn handler(&self, names: &[String]) -> Rc<Handler> {
+        Handler::new(Place::Gateway, names.to_vec(), &self.networks, &self.upstream)
     }
 
     /// Whether queries to the gateways reach the sockets.

@@ -19,7 +19,8 @@
 //! | `upstream` | the upstream servers, and the exchange with one of them |
 //! | `forward` | when each upstream server is asked, and which response counts |
 //! | `privileges` | drops the capabilities that are not needed |
-//! | `upgrade` | takes over the sockets of the resolver that ran before an upgrade |
+//! | `handover` | takes over the sockets of the resolver that ran before an upgrade |
+//! | `upgrade` | replaces the resolver of 22bfaad, and gives way to it after a downgrade |
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +30,7 @@ mod forward;
 pub mod fuzz;
 mod gateways;
 mod handler;
+mod handover;
 mod limit;
 mod listener;
 mod lookup;
@@ -52,7 +54,8 @@ use system::log;
 use system::wait::wait_until;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
-use upgrade::Inherited;
+
+use crate::handover::Inherited;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
 const MOST_FILES: rlim_t = 1 << 20;

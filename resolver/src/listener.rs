@@ -13,8 +13,8 @@ use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::handler::{Handler, Reply};
+use crate::handover::Inherited;
 use crate::message::Transport;
-use crate::upgrade::Inherited;
 
 /// The port to which queries are redirected, so that another DNS server can use port 53 of all addresses. No program
 /// uses this one: IANA has reserved it.

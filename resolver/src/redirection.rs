@@ -11,8 +11,8 @@ use model::{Change, Kernel, KernelError, LinkName, Netns, Route};
 use netfilter::{DnsMethod, DnsRedirection, DnsTargets};
 use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
+use crate::handover::Inherited;
 use crate::listener::{REDIRECTED_PORT, Sockets};
-use crate::upgrade::Inherited;
 use crate::upstream::PORT;
 
 /// Where containers ask.

@@ -9,14 +9,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use dns::{Directory, SandboxFile};
-use netfilter::DnsMethod;
 
 use crate::gateways::Gateways;
 use crate::handler::{Handler, Place};
+use crate::handover::Inherited;
 use crate::listener::Listener;
 use crate::networks::{Networks, Version};
-use crate::redirection::{Installed, RESOLVER, Redirection, delete_rules, has_other_resolver, in_sandbox};
-use crate::upgrade::Inherited;
+use crate::redirection::{Installed, RESOLVER, Redirection, has_other_resolver, in_sandbox};
 use crate::upstream::Upstream;
 
 /// How often a sandbox without a process is seen until it is closed. A runtime may need some time between creating the
@@ -217,10 +216,9 @@ impl Sandboxes {
         self.gateways.check()
     }
 
-    /// Deletes the rules that the resolver of 22bfaad cannot use. It installs its own.
-    pub(crate) fn delete_stateless_rules(&self) -> Vec<String> {
-        let paths = self.open.values().filter_map(|open| find(&open.file, None));
-        paths.filter_map(|path| delete_rules(&path, |method| method == DnsMethod::Stateless).err()).collect()
+    /// The paths of the network namespaces that have sockets.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
+        self.open.values().filter_map(|open| find(&open.file, None))
     }
 
     /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as

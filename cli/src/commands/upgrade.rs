@@ -17,6 +17,7 @@ use system::upgrade::Relaunch;
 use system::wait::wait_until;
 
 use super::repair::repair_containers;
+use crate::installation::is_own_binary;
 use crate::output::{Output, Style};
 
 /// The unit of `overlay-agent`.
@@ -101,9 +102,10 @@ impl OldDaemon {
             _ => return None,
         };
         if kind == Kind::Dhcp {
-            // The daemon of the reference plugin would lose its leases. Only that of cnm has this help text.
-            let help = b"dhcp daemon: renews the leases";
-            fs::read(process.path("exe")).ok()?.windows(help.len()).find(|bytes| bytes == help)?;
+            // The daemon of the reference plugin would lose its leases.
+            if !is_own_binary(&process.path("exe")).ok()? {
+                return None;
+            }
             program.set_file_name("dhcp");
         }
 

@@ -10,6 +10,7 @@ mod directory;
 mod dnsmasq;
 mod network_file;
 mod remote;
+mod request;
 mod resolv_conf;
 mod resolver;
 mod sandbox_file;
@@ -23,8 +24,9 @@ use netfilter::GatewayRedirection;
 pub use directory::Directory;
 use directory::{Network, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
+pub use request::{OK, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
-pub use resolver::{OK, PROGRAM, UNKNOWN_REQUEST, close_deleted_sandboxes, start_resolver};
+pub use resolver::{close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
 
 /// The DNS server of this host's containers.
@@ -72,15 +74,13 @@ impl DnsServer for HostDns {
             )));
         }
         let tag = owner.tag().to_string();
-        // Containers of 1d1cf5d, and Docker's containers of 22bfaad, ask only at the gateway.
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
-        let answer = resolver::ask(&directory, &if has_sockets { format!("check {tag}") } else { "check".into() })?;
-        let is_of_22bfaad = answer.as_ref().is_some_and(|answer| answer.starts_with(UNKNOWN_REQUEST));
-        if !has_sockets && (is_of_22bfaad || upgrade::is_aardvark_running(&directory)?) {
+        let response = request::ask(&directory, &if has_sockets { format!("check {tag}") } else { "check".into() })?;
+        if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
         let not_running = || format!("{PROGRAM} is not running; `cnm repair` starts it");
-        Ok(Some(answer.unwrap_or_else(not_running)).filter(|difference| difference != OK))
+        Ok(Some(response.unwrap_or_else(not_running)).filter(|difference| difference != OK))
     }
 
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
@@ -202,7 +202,7 @@ fn remove_entries(
     // An earlier DEL may have been killed before its request.
     let mut is_running = requests.is_empty() && resolver::catch_up(&directory)?;
     for request in &requests {
-        is_running |= resolver::ask(&directory, request)?.is_some();
+        is_running |= request::ask(&directory, request)?.is_some();
     }
     // A killed resolver has left its rules.
     if is_last && !is_running { GatewayRedirection::delete() } else { Ok(()) }

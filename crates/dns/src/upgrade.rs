@@ -1,5 +1,8 @@
 //! Takes over from 1d1cf5d, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
 //! Neither it nor 22bfaad has saved the domain of a network.
+//!
+//! The resolver of 22bfaad is *outdated*: it does not know the requests `catch-up`, `add` and `version`, nor `check`
+//! without a tag.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,6 +14,23 @@ use system::running::{RunningProcess, Signal, find_by_arguments};
 
 use crate::directory::{AARDVARK_PID_FILE, Directory, list, read, remove, remove_with};
 use crate::network_file::{NetworkFile, host_of};
+use crate::request::{UNKNOWN_REQUEST, ask};
+
+/// Like [`ask`], but also `None` if the resolver is outdated.
+pub(crate) fn ask_unless_outdated(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
+    Ok(ask(directory, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
+}
+
+/// Makes an outdated resolver read all files. Returns whether it is running.
+pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError> {
+    Ok(ask(directory, "update")?.is_some())
+}
+
+/// Whether a server of an earlier release answers at the gateways, judged by the response to `check`. Containers of
+/// 1d1cf5d, and Docker's containers of 22bfaad, ask only there.
+pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
+    Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
+}
 
 /// The file that aardvark-dns kept locked. It has its process id.
 fn lock_file(directory: &Directory) -> PathBuf {

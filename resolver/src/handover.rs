@@ -1,0 +1,66 @@
+//! Takes over the sockets and the lock of the resolver that ran before an upgrade, so that no query is lost.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+
+use nix::sys::socket::{SockType, getsockopt, sockopt};
+
+/// The open files of the previous resolver. Sockets are listed by the inode of their network namespace and their
+/// address.
+#[derive(Debug, Default)]
+pub(crate) struct Inherited {
+    /// The directory whose lock it has held.
+    pub(crate) lock: Option<File>,
+    udp: HashMap<(u64, SocketAddr), UdpSocket>,
+    tcp: HashMap<(u64, SocketAddr), TcpListener>,
+}
+
+impl Inherited {
+    /// Sorts the descriptors of the previous resolver, and closes those that are not needed.
+    pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
+        let mut inherited = Self::default();
+        for file in descriptors.into_iter().map(File::from) {
+            if file.metadata().is_ok_and(|metadata| metadata.is_dir()) {
+                inherited.lock = Some(file);
+            } else {
+                // An error means that it is no IP socket.
+                let _ = inherited.add_socket(file.into());
+            }
+        }
+        inherited
+    }
+
+    fn add_socket(&mut self, socket: OwnedFd) -> io::Result<()> {
+        let netns = linux::netns_of_socket(socket.as_fd())?.metadata()?.ino();
+        if getsockopt(&socket, sockopt::AcceptConn)? {
+            let listener = TcpListener::from(socket);
+            self.tcp.insert((netns, listener.local_addr()?), listener);
+        } else if getsockopt(&socket, sockopt::SockType)? == SockType::Datagram {
+            let socket = UdpSocket::from(socket);
+            self.udp.insert((netns, socket.local_addr()?), socket);
+        }
+        Ok(())
+    }
+
+    /// Whether a socket has this address in the network namespace of the calling thread.
+    pub(crate) fn has_socket_at(&self, address: SocketAddr) -> bool {
+        self.current_netns().is_some_and(|netns| self.udp.contains_key(&(netns, address)))
+    }
+
+    /// Takes the sockets with this address in the network namespace of the calling thread.
+    pub(crate) fn take(&mut self, address: SocketAddr) -> Option<(UdpSocket, TcpListener)> {
+        let key = (self.current_netns()?, address);
+        self.udp.remove(&key).zip(self.tcp.remove(&key))
+    }
+
+    /// The inode of the calling thread's network namespace. `None` if there are no sockets, which saves an ADD the
+    /// time.
+    fn current_netns(&self) -> Option<u64> {
+        self.udp.keys().next()?;
+        fs::metadata("/proc/thread-self/ns/net").ok().map(|metadata| metadata.ino())
+    }
+}
