@@ -30,15 +30,27 @@ pub use resolver::{close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
 
 /// The DNS server of this host's containers.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct HostDns {
     /// The path of the sandbox's network namespace, if the call has one.
-    pub sandbox: Option<String>,
+    sandbox: Option<String>,
     /// The cookie of that namespace, if the kernel has cookies.
-    pub netns_cookie: Option<u64>,
+    netns_cookie: Option<u64>,
+}
+
+impl HostDns {
+    /// The server for one call of a plugin. `sandbox` is the path of its network namespace.
+    #[must_use]
+    pub fn new(sandbox: Option<&str>) -> Self {
+        Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None }
+    }
 }
 
 impl DnsServer for HostDns {
+    fn set_netns_cookie(&mut self, cookie: Option<u64>) {
+        self.netns_cookie = cookie;
+    }
+
     fn usable(&mut self) -> Result<(), KernelError> {
         resolver::find_program().map(drop)
     }

@@ -313,8 +313,8 @@ impl<K: Kernel> Kernel for FaultyKernel<K> {
         self
     }
 
-    fn dns_server(&mut self) -> &mut dyn DnsServer {
-        self
+    fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
+        Ok(self)
     }
 }
 
@@ -394,27 +394,27 @@ impl<K: Kernel> Firewall for FaultyKernel<K> {
 
 impl<K: Kernel> DnsServer for FaultyKernel<K> {
     fn usable(&mut self) -> Result<(), KernelError> {
-        self.call("look for the DNS server".into(), |inner| inner.dns_server().usable())
+        self.call("look for the DNS server".into(), |inner| inner.dns_server()?.usable())
     }
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
         let what = format!("add the DNS entry of {}", entry.owner.container);
-        self.call(what, |inner| inner.dns_server().add(entry))
+        self.call(what, |inner| inner.dns_server()?.add(entry))
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
         let what = format!("compare the DNS entry of {}", entry.owner.container);
-        self.call(what, |inner| inner.dns_server().compare(entry))
+        self.call(what, |inner| inner.dns_server()?.compare(entry))
     }
 
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let what = format!("remove the DNS entry of {}", owner.container);
-        self.call(what, |inner| inner.dns_server().remove(owner, addresses))
+        self.call(what, |inner| inner.dns_server()?.remove(owner, addresses))
     }
 
     fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
         self.call(format!("collect the DNS entries of {network}"), |inner| {
-            inner.dns_server().remove_invalid(network, valid)
+            inner.dns_server()?.remove_invalid(network, valid)
         })
     }
 }

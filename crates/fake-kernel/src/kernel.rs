@@ -336,8 +336,8 @@ impl Kernel for FakeKernel {
         &mut self.firewall
     }
 
-    fn dns_server(&mut self) -> &mut dyn DnsServer {
-        &mut self.dns
+    fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
+        Ok(&mut self.dns)
     }
 }
 

@@ -90,7 +90,7 @@ fn delete<C: Chained>(
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),
-            Cleanup::Dns => failures.add(kernel.dns_server().remove(owner, addresses)),
+            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove(owner, addresses))),
             Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, owner)),
             Cleanup::IngressTarget => failures.add(ingress_target::delete(kernel, owner)),
             Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, owner, &name)),
@@ -172,7 +172,7 @@ pub fn gc_chained<C: Chained>(
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove_invalid(plugin, network, &owners)),
             Cleanup::Tuning(directory) => failures.add(tuning::remove_invalid(kernel, network, &directory, &owners)),
             Cleanup::Shaping => failures.add(shaping::remove_invalid(kernel, network, &owners)),
-            Cleanup::Dns => failures.add(kernel.dns_server().remove_invalid(network, &owners)),
+            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove_invalid(network, &owners))),
             // They are in the sandbox, and disappear with it.
             Cleanup::SourceRouting | Cleanup::IngressTarget | Cleanup::VrfPort(_) => {}
         }

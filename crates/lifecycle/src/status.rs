@@ -64,7 +64,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
         Need::ForSome(need) => check_need(kernel, *need).map_err(limited),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
-        Need::DnsServer => kernel.dns_server().usable().map_err(unusable),
+        Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(unusable),
         Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(unusable),
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
         Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {

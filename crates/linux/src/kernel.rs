@@ -1,10 +1,10 @@
 //! [`Linux`], the implementation of [`model::Kernel`] for the running kernel.
 
+use std::fmt;
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 
-use dns::HostDns;
 use ipnet::IpNet;
 use model::{
     Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
@@ -21,12 +21,11 @@ use crate::state_files::HostStateFiles;
 use crate::{address, change, kernel_feature, link, neighbour, netns_id, route, rule, sysctl, tc};
 
 /// The running kernel, with the network namespace of the host and that of a sandbox.
-#[derive(Debug)]
 pub struct Linux {
     pub(crate) sockets: Sockets,
     firewall: HostFirewall,
     state_files: HostStateFiles,
-    dns: HostDns,
+    dns_server: Option<Box<dyn DnsServer + Send + Sync>>,
     /// The host lock while this call holds it.
     lock: Option<File>,
 }
@@ -37,14 +36,26 @@ impl Linux {
     /// # Errors
     /// If no netlink socket can be opened.
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
-        let dns = HostDns { sandbox: sandbox.as_ref().map(|sandbox| sandbox.path().to_owned()), netns_cookie: None };
         Ok(Self {
             sockets: Sockets::open(sandbox)?,
             firewall: HostFirewall::new(route::is_own_address),
             state_files: HostStateFiles,
-            dns,
+            dns_server: None,
             lock: None,
         })
+    }
+
+    /// Sets what [`Kernel::dns_server`] returns.
+    #[must_use]
+    pub fn with_dns_server(mut self, server: impl DnsServer + Send + Sync + 'static) -> Self {
+        self.dns_server = Some(Box::new(server));
+        self
+    }
+}
+
+impl fmt::Debug for Linux {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Linux").field("sockets", &self.sockets).field("lock", &self.lock).finish_non_exhaustive()
     }
 }
 
@@ -185,10 +196,12 @@ impl Kernel for Linux {
         &mut self.firewall
     }
 
-    fn dns_server(&mut self) -> &mut dyn DnsServer {
+    fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
+        let missing = || KernelError::other("use the DNS server", "only plugins have one");
+        let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
         let socket = self.sockets.socket(Netns::Sandbox).ok();
-        self.dns.netns_cookie = socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd()));
-        &mut self.dns
+        server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
+        Ok(server)
     }
 }
 

@@ -139,7 +139,8 @@ impl Sandbox {
     }
 
     /// The path with which it was opened.
-    pub(crate) fn path(&self) -> &str {
+    #[must_use]
+    pub fn path(&self) -> &str {
         &self.netns.path
     }
 

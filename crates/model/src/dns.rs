@@ -44,6 +44,9 @@ pub fn is_domain_name(text: &str) -> bool {
 
 /// The DNS server of the host's container networks.
 pub trait DnsServer {
+    /// Passes the cookie of the sandbox's network namespace, if it has one. The kernel calls it before each use.
+    fn set_netns_cookie(&mut self, _cookie: Option<u64>) {}
+
     /// Checks whether the server is installed.
     ///
     /// # Errors

@@ -270,7 +270,10 @@ pub trait Kernel {
     fn firewall(&mut self) -> &mut dyn Firewall;
 
     /// The DNS server of the host's container networks.
-    fn dns_server(&mut self) -> &mut dyn DnsServer;
+    ///
+    /// # Errors
+    /// When the kernel was opened without one.
+    fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError>;
 }
 
 /// A kernel whose host lock this process does not hold.

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use cni::{Code, Error, Request};
+use dns::HostDns;
 use lifecycle::{Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
@@ -21,7 +22,8 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(kind)?;
-    let mut linux = Linux::open(sandbox)?;
+    let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path));
+    let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);
     let preferred_backend = || shared.borrow_mut().firewall().preferred();
     let can_use = |backend| shared.borrow_mut().firewall().usable(backend).is_ok();

@@ -8,10 +8,10 @@ use crate::session::Session;
 
 pub(super) fn add(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
     session.flush()?;
-    Ok(session.kernel.dns_server().add(entry)?)
+    Ok(session.kernel.dns_server()?.add(entry)?)
 }
 
 pub(super) fn check(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
-    let difference = session.kernel.dns_server().compare(entry)?;
+    let difference = session.kernel.dns_server()?.compare(entry)?;
     difference.map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
 }

@@ -45,7 +45,7 @@ driver_tests::test_chained_plugin!(DnsSetup, concurrent: &["IPv4", "dual stack"]
 const TAMPERS: &[Tamper<DnsSetup>] = &[
     Tamper {
         name: "the entry is removed",
-        apply: |host, _| host.kernel.dns_server().remove(&owner(CONTAINER), &[]).is_ok(),
+        apply: |host, _| host.kernel.dns_server().and_then(|dns| dns.remove(&owner(CONTAINER), &[])).is_ok(),
         error: "no entry for one",
     },
     Tamper {
