@@ -1,175 +1,230 @@
-//! `dhcp daemon`: the arguments of the daemon, which are those of the reference plugin, and its socket.
+//! The daemon's main loop: it answers requests, and starts the work that is due for the leases. `daemon_client`
+//! starts it.
+//!
+//! It answers on a Unix socket. A request is one line of JSON, and so is its response.
+//!
+//! | `command` | more members | response |
+//! |---|---|---|
+//! | `ADD` | `network`, `container`, `ifname`, `netns`, `options`, `priority` | the result of CNI 1.1.0 |
+//! | `CHECK` | `network`, `container`, `ifname` | `address` |
+//! | `REPAIR` | those of `ADD`; `address` and `gateway` of its result; `wait` | `address` |
+//! | `DEL` | `network`, `container`, `ifname` | `{}` |
+//! | `GC` | `network`, `valid`: a list of `container` and `ifname` | `{}` |
+//! | `STATUS` | `network`, if its containers are to be checked | `{}` |
+//!
+//! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 
-use std::ffi::OsString;
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use system::process::inherited_descriptor;
+use cni::json::{Json, Node};
+use cni::{Error, Version};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
+use system::daemon::{NewBinary, watch_binary};
+use system::{file, log};
 
-use crate::agent::Agent;
-use crate::client::Limits;
-use crate::conf::SOCKET;
+use crate::clock::now;
+use crate::lease::Attachment;
+use crate::leases::{Leases, locked};
 use crate::settings::Settings;
-use crate::socket::listen;
+use crate::socket::{lock, log_file};
 
-const HELP: &str = "\
-dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
-  -socketpath PATH      its socket, /run/cni/dhcp.sock by default; \"daemonSocketPath\" of the networks must be the same.
-                        systemd can pass the socket, too
-  -hostprefix PATH      folder with the files of the host, if it runs in a container
-  -pidfile PATH         file for its process id
-  -timeout TIME         how long it waits for the answer to a request, 10s by default
-  -resendmax TIME       the longest pause before a message is sent again, 62s by default
-  -resendtimeout TIME   how long a container waits for an address, 1m by default
-  -broadcast            has no effect: servers always answer by broadcasts
-";
+/// How often the daemon looks for work that is due. No longer timer is used, so none is late after a suspend.
+const TICK: Duration = Duration::from_secs(1);
+/// How often it looks for containers that have ended, and whether it is still needed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The file descriptors that a thread needs at most for a lease.
+const FILES_PER_WORKER: rlim_t = 8;
+/// The most threads that work in the background.
+const MAX_WORKERS: rlim_t = 256;
 
-/// The arguments, after they were parsed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Arguments {
-    settings: Settings,
-    pid_file: Option<PathBuf>,
-    /// A descriptor of the socket, if the plugin of 22bfaad has started this process.
-    listener: Option<i32>,
+/// The daemon.
+pub(crate) struct Daemon {
+    leases: Leases,
+    /// Number of requests that are answered now.
+    requests: AtomicUsize,
+    /// The leases that are due, with the next one last.
+    queue: Mutex<Vec<Attachment>>,
+    /// The leases for which a thread works in the background.
+    working: Mutex<BTreeSet<Attachment>>,
+    max_workers: usize,
 }
 
-/// Runs the daemon with the arguments behind `daemon`.
-#[must_use]
-pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
-    let fail = |text: &str| {
-        let _ = writeln!(io::stderr(), "{text}");
-        ExitCode::FAILURE
-    };
-    if arguments.iter().any(|argument| argument.trim_start_matches('-') == "help" || argument == "-h") {
-        let _ = write!(io::stdout(), "{HELP}");
-        return ExitCode::SUCCESS;
+impl Daemon {
+    /// Reads the leases of an earlier process.
+    pub(crate) fn open(settings: Settings) -> Arc<Self> {
+        // A half of the descriptors is for network namespaces, a quarter for workers, and the rest for requests.
+        let files = raise_file_limit();
+        let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
+        let (requests, queue, working) = Default::default();
+        Arc::new(Self { leases: Leases::open(settings, files / 2), requests, queue, working, max_workers })
     }
-    let arguments = match parse(&arguments) {
-        Ok(arguments) => arguments,
-        Err(error) => return fail(&format!("{error}; see: dhcp daemon -help")),
-    };
-    match serve(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&format!("dhcp daemon: {error}")),
-    }
-}
 
-fn serve(arguments: Arguments) -> io::Result<()> {
-    let Arguments { settings, pid_file, listener } = arguments;
-    if let Some(file) = pid_file {
-        fs::write(file, std::process::id().to_string())?;
-    }
-    let listener = match listener.or_else(systemd_listener) {
-        Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
-        None => match listen(&settings.socket) {
-            // systemd has restarted this one while a plugin started another one.
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
-            listener => listener?,
-        },
-    };
-    Agent::open(settings).serve(&listener)
-}
+    /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
+    ///
+    /// # Errors
+    /// If the socket cannot be used.
+    pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
+        listener.set_nonblocking(true)?;
+        // No channel: its thread-local storage would cost each call of each plugin an mmap(2).
+        static UPGRADE: OnceLock<NewBinary> = OnceLock::new();
+        watch_binary(|binary| drop(UPGRADE.set(binary)));
 
-/// The first descriptor that systemd passes (`sd_listen_fds(3)`).
-fn systemd_listener() -> Option<i32> {
-    let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
-    (number("LISTEN_PID") == Some(std::process::id()) && number("LISTEN_FDS")? > 0).then_some(3)
-}
-
-/// Parses the arguments with the rules of Go: `-name value` or `-name=value`, with one or two dashes.
-fn parse(arguments: &[String]) -> Result<Arguments, String> {
-    let limits =
-        Limits { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
-    let started_by_plugin = system::daemon::is_started_on_demand();
-    let settings = Settings { socket: SOCKET.into(), host_prefix: String::new(), limits, started_by_plugin };
-    let mut parsed = Arguments { settings, pid_file: None, listener: None };
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let name = argument.strip_prefix('-').ok_or_else(|| format!("unexpected argument {argument}"))?;
-        let name = name.strip_prefix('-').unwrap_or(name);
-        let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value.to_owned())));
-        if name == "broadcast" {
-            continue;
-        }
-        let value = value.or_else(|| rest.next().cloned()).ok_or_else(|| format!("{argument} needs a value"))?;
-        let time = || duration(&value).ok_or_else(|| format!("{argument}: expected a time like 10s, got {value:?}"));
-        let settings = &mut parsed.settings;
-        match name {
-            "socketpath" => settings.socket = value.into(),
-            "hostprefix" => settings.host_prefix = value,
-            "pidfile" => parsed.pid_file = Some(value.into()),
-            "timeout" => settings.limits.answer = time()?,
-            "resendmax" => settings.limits.pause = time()?,
-            "resendtimeout" => settings.limits.total = time()?,
-            "listener" => {
-                parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
-                settings.started_by_plugin = true;
+        let (mut next_tick, mut next_sweep) = (Instant::now(), Instant::now() + SWEEP_INTERVAL);
+        loop {
+            // A request that waits for a server is finished first. The new binary repeats the work in the background.
+            if self.requests.load(Ordering::SeqCst) == 0
+                && let Some(binary) = UPGRADE.get()
+            {
+                return Err(binary.execute(&[]));
             }
-            _ => return Err(format!("unknown argument {argument}")),
+
+            self.accept(listener, next_tick.saturating_duration_since(Instant::now()));
+            if Instant::now() < next_tick {
+                continue;
+            }
+            next_tick = Instant::now() + TICK;
+            let is_sweep = Instant::now() >= next_sweep;
+            self.schedule(is_sweep);
+
+            if is_sweep {
+                next_sweep = Instant::now() + SWEEP_INTERVAL;
+                match self.end_if_idle(listener) {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => {}
+                    Err(error) => log::warn(format!("remove the socket: {error}")),
+                }
+            }
         }
     }
-    let settings = &mut parsed.settings;
-    settings.socket = format!("{}{}", settings.host_prefix, settings.socket.display()).into();
-    Ok(parsed)
-}
 
-/// Parses a time like Go: numbers with units, `1m30s`.
-fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
-        let (number, behind) = rest.split_at(digits);
-        let unit = behind.find(|character: char| character.is_ascii_digit()).unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(unit);
-        let seconds = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
+    /// Waits for a connection, and answers it in a thread of its own.
+    fn accept(self: &Arc<Self>, listener: &UnixListener, timeout: Duration) {
+        let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
+        let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], timeout);
+        let stream = match listener.accept() {
+            Ok((stream, _)) => stream,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+            Err(error) => {
+                // The connection stays in the queue, for example until a file descriptor is free.
+                log::warn(format!("accept a connection: {error}"));
+                let _ = poll(&mut [], timeout);
+                return;
+            }
         };
-        total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        rest = behind;
-    }
-    (!text.is_empty()).then_some(total)
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse_line(line: &str) -> Result<Arguments, String> {
-        parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
-    }
-
-    #[test]
-    fn the_arguments_of_the_reference_plugin_are_accepted() {
-        let line = "-pidfile /run/d.pid --hostprefix=/host -socketpath /run/x.sock -broadcast -timeout 500ms -resendmax=1m30s -resendtimeout 0.5h";
-        let parsed = parse_line(line).unwrap();
-        let Settings { socket, host_prefix, limits, started_by_plugin } = parsed.settings;
-        assert_eq!(
-            (socket.to_str(), host_prefix.as_str(), started_by_plugin),
-            (Some("/host/run/x.sock"), "/host", false)
-        );
-        assert_eq!([limits.answer, limits.pause, limits.total].map(|time| time.as_millis()), [500, 90_000, 1_800_000]);
-        assert_eq!(parsed.pid_file, Some("/run/d.pid".into()));
-    }
-
-    #[test]
-    fn invalid_arguments_are_errors() {
-        for (line, text) in [
-            ("-pidfile", "-pidfile needs a value"),
-            ("-timeout 10", "-timeout: expected a time like 10s, got \"10\""),
-            ("-nonsense 1", "unknown argument -nonsense"),
-            ("x", "unexpected argument x"),
-        ] {
-            assert_eq!(parse_line(line).unwrap_err(), text);
+        self.requests.fetch_add(1, Ordering::SeqCst);
+        let is_started = self.spawn(move |daemon| {
+            daemon.answer(&stream);
+            daemon.requests.fetch_sub(1, Ordering::SeqCst);
+        });
+        if !is_started {
+            self.requests.fetch_sub(1, Ordering::SeqCst);
         }
     }
+
+    /// Queues the leases that are due, the longest waiting first, and starts threads for them. With `is_sweep`, also
+    /// those whose container has ended.
+    fn schedule(self: &Arc<Self>, is_sweep: bool) {
+        let now = now();
+        let mut due = self.leases.select(|renewal| {
+            let has_ended = is_sweep && self.leases.settings.has_container_ended(&renewal.lease);
+            let due = if has_ended { i64::MIN } else { renewal.due() };
+            (due <= now).then(|| (due, renewal.lease.attachment.clone()))
+        });
+        due.sort_unstable();
+
+        let mut queue = locked(&self.queue);
+        let working = locked(&self.working).clone();
+        *queue = due.into_iter().rev().map(|(_, attachment)| attachment).filter(|due| !working.contains(due)).collect();
+        let threads = queue.len().min(self.max_workers.saturating_sub(working.len()));
+        drop(queue);
+        for _ in 0..threads {
+            self.spawn(Self::work);
+        }
+    }
+
+    /// Works for the leases in the queue until it is empty.
+    fn work(&self) {
+        while let Some(attachment) = self.take_from_queue() {
+            self.leases.maintain(&attachment);
+            locked(&self.working).remove(&attachment);
+        }
+    }
+
+    fn take_from_queue(&self) -> Option<Attachment> {
+        let (mut queue, mut working) = (locked(&self.queue), locked(&self.working));
+        if working.len() >= self.max_workers {
+            return None;
+        }
+        queue.pop().inspect(|attachment| _ = working.insert(attachment.clone()))
+    }
+
+    /// Runs a function in a thread of its own, because it waits for a server. Returns whether the thread has started.
+    fn spawn(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) -> bool {
+        let daemon = Arc::clone(self);
+        let spawned = thread::Builder::new().stack_size(256 << 10).spawn(move || work(&daemon));
+        spawned.inspect_err(|error| log::warn(format!("start a thread: {error}"))).is_ok()
+    }
+
+    /// Removes the socket if a plugin has started the daemon and there is no lease left. The next plugin starts another
+    /// one.
+    fn end_if_idle(&self, listener: &UnixListener) -> io::Result<bool> {
+        let Settings { socket, started_by_plugin, .. } = &self.leases.settings;
+        // The requests come first: one that has ended has added its lease.
+        if !started_by_plugin || self.requests.load(Ordering::SeqCst) > 0 || !self.leases.is_empty() {
+            return Ok(false);
+        }
+
+        let _lock = lock(socket)?;
+        let is_asked = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
+        if !is_asked {
+            file::remove(socket)?;
+            let _ = fs::remove_file(log_file(socket));
+        }
+        Ok(!is_asked)
+    }
+
+    fn answer(&self, stream: &UnixStream) {
+        let mut line = String::new();
+        let timeout = Some(SWEEP_INTERVAL);
+        let read = stream.set_read_timeout(timeout).and_then(|()| BufReader::new(stream).read_line(&mut line));
+        if read.is_err() || line.is_empty() {
+            return;
+        }
+
+        let response = Json::parse(line.as_bytes()).and_then(|json| self.run(&Node::root(&json)));
+        let response = response.map_or_else(|error| error.print(None), |json| json.to_string());
+        // The plugin may have been killed.
+        let _ = (&*stream).write_all(format!("{}\n", response.replace('\n', " ")).as_bytes());
+    }
+
+    fn run(&self, request: &Node<'_>) -> Result<Json, Error> {
+        let with_address = |address: Ipv4Addr| Json::Object(vec![("address".into(), address.to_string().into())]);
+        match request.required_text("command")? {
+            "ADD" => return self.leases.add(request)?.to_json(Version::V1_1_0),
+            "CHECK" => return self.leases.check(&Attachment::parse(request)?).map(with_address),
+            "REPAIR" => return self.leases.repair(request).map(with_address),
+            "DEL" => self.leases.release(&Attachment::parse(request)?),
+            "GC" => self.leases.release_invalid(request)?,
+            "STATUS" => request.text("network")?.map_or(Ok(()), |network| self.leases.status(network))?,
+            other => return Err(Error::internal(format!("unknown command {other}"))),
+        }
+        Ok(Json::Object(Vec::new()))
+    }
+}
+
+/// Raises the limit of open files, which the daemon has inherited from the runtime, as far as it may. Returns it.
+fn raise_file_limit() -> rlim_t {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
 }

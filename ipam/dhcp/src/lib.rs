@@ -1,19 +1,20 @@
 //! The IPAM plugin `dhcp`: containers get their addresses from a DHCP server, like other machines of the LAN.
 //!
-//! The plugin itself is short-lived. An address must be renewed, so a process in the background has the leases:
-//! `agent`. The plugin starts it when it is needed, and asks it through a Unix socket (`start`).
+//! The plugin itself is short-lived. An address must be renewed, so `daemon` has the leases; `command` parses its
+//! arguments. The plugin starts it when it is needed, and asks it through a Unix socket (`daemon_client`).
 //!
 //! `leases` is the daemon's table of leases, and `renewal` what happens to each over time. `client` exchanges the
 //! packets of `message` with the servers, and `interface` changes the container's address and routes.
 
 #![forbid(unsafe_code)]
 
-mod agent;
 mod binding;
 mod client;
 mod clock;
+mod command;
 mod conf;
 mod daemon;
+mod daemon_client;
 mod interface;
 mod lease;
 mod leases;
@@ -22,7 +23,6 @@ mod renewal;
 mod routes;
 mod settings;
 mod socket;
-mod start;
 mod store;
 
 use std::path::Path;
@@ -33,13 +33,13 @@ use model::Owner;
 use model::interface::addresses_of;
 
 use crate::conf::{Conf, SOCKET, socket};
+use crate::daemon_client::DaemonClient;
+pub use crate::daemon_client::start_daemon;
 use crate::lease::options_to_json;
 use crate::leases::DRIFT;
-use crate::start::Agent;
-pub use crate::start::start_daemon;
 
+pub use command::run as run_daemon;
 pub use conf::SOCKET as DEFAULT_SOCKET;
-pub use daemon::run as run_daemon;
 
 /// The IPAM plugin `dhcp`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -125,29 +125,29 @@ impl Plugin for Dhcp {
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let (conf, socket) = (Conf::parse(request)?, socket(request)?);
         let members = client_members(request, &conf)?;
-        let answer = Agent { socket: &socket, path: &request.path }.ask(&question("ADD", members))?;
-        let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &answer), Version::V1_1_0)?;
+        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&question("ADD", members))?;
+        let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &response), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
         Ok(result)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        let agent = Agent { socket: &socket, path: &request.path };
-        if !agent.may_have_leases() {
+        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        if !daemon.may_have_leases() {
             return Ok(());
         }
-        if agent.connect().is_err() {
+        if daemon.connect().is_err() {
             // The daemon does not start, for example on a full disk. The server lets the lease expire.
             return store::remove(&socket, &attachment(request));
         }
-        agent.ask(&question("DEL", attachment(request).members())).map(drop)
+        daemon.ask(&question("DEL", attachment(request).members())).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        let agent = Agent { socket: &socket, path: &request.path };
-        let response = agent.ask(&question("CHECK", attachment(request).members()))?;
+        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        let response = daemon.ask(&question("CHECK", attachment(request).members()))?;
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
@@ -161,14 +161,14 @@ impl Plugin for Dhcp {
         members.push(("address".into(), ip.address.to_string().into()));
         members.extend(ip.gateway.map(|gateway| ("gateway".into(), gateway.to_string().into())));
         members.push(("wait".into(), (!request.is_host_only()).into()));
-        let response = Agent { socket: &socket, path: &request.path }.ask(&question("REPAIR", members))?;
+        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&question("REPAIR", members))?;
         compare_address(&response, &recorded, &request.ifname)
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
         let socket = socket(request)?;
-        let agent = Agent { socket: &socket, path: &request.path };
-        if !agent.may_have_leases() {
+        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        if !daemon.may_have_leases() {
             return Ok(());
         }
         let entry = |one: &Attachment| {
@@ -177,18 +177,18 @@ impl Plugin for Dhcp {
         };
         let valid = Json::Array(valid.iter().map(entry).collect());
         let members = [("network".to_owned(), Json::from(request.network.as_str())), ("valid".to_owned(), valid)];
-        agent.ask(&question("GC", members)).map(drop)
+        daemon.ask(&question("GC", members)).map(drop)
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
         Conf::parse(request)?;
-        let agent = Agent { socket: &socket, path: &request.path };
+        let daemon = DaemonClient { socket: &socket, path: &request.path };
         // It is started by the first ADD. If another program answers, ADD would fail.
-        if !agent.may_have_leases() {
+        if !daemon.may_have_leases() {
             return Ok(());
         }
         let network = request.asks_for_all_problems().then(|| ("network".to_owned(), request.network.as_str().into()));
-        agent.ask(&question("STATUS", network)).map(drop)
+        daemon.ask(&question("STATUS", network)).map(drop)
     }
 }

@@ -14,19 +14,18 @@ use system::socket::{self, Framing};
 
 use crate::socket::{leases_folder, lock, log_file};
 
-/// How long the daemon may need for an answer. Its own limit is shorter, unless its arguments say something
-/// else.
-const ANSWER_LIMIT: Duration = Duration::from_secs(240);
+/// How long the daemon may need for a response. Its own timeout is shorter, unless its arguments say something else.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The daemon that answers at a socket.
-pub(crate) struct Agent<'a> {
+/// The plugin's side of the daemon's socket.
+pub(crate) struct DaemonClient<'a> {
     pub(crate) socket: &'a Path,
     /// `CNI_PATH`, where its program is.
     pub(crate) path: &'a str,
 }
 
-impl Agent<'_> {
-    /// Sends a request, and returns the response. Starts the process if it does not run.
+impl DaemonClient<'_> {
+    /// Sends a request, and returns the response. Starts the daemon if it does not run.
     ///
     /// # Errors
     /// The error of the response. Also if the process cannot be started, or if it is that of the reference plugin.
@@ -35,13 +34,13 @@ impl Agent<'_> {
             Error::new(Code::Io, format!("error dialing DHCP daemon: {}: {error}", self.socket.display()))
                 .with_details("the daemon renews the addresses; its log is in the system's journal")
         };
-        // The process may end when it has no lease left, just before it accepts the connection.
+        // The daemon may end when it has no lease left, just before it accepts the connection.
         for _ in 0..3 {
             let stream = self.connect().map_err(failed)?;
-            match socket::ask(&stream, &request.to_string(), Framing::Line, ANSWER_LIMIT) {
-                Ok(answer) if answer.is_empty() => {}
-                Ok(answer) if answer.starts_with("HTTP/") => return Err(self.reference_daemon_error(&stream)),
-                Ok(answer) => return read_answer(&answer),
+            match socket::ask(&stream, &request.to_string(), Framing::Line, RESPONSE_TIMEOUT) {
+                Ok(response) if response.is_empty() => {}
+                Ok(response) if response.starts_with("HTTP/") => return Err(self.reference_daemon_error(&stream)),
+                Ok(response) => return parse_response(&response),
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {}
                 Err(error) => return Err(failed(error)),
             }
@@ -49,13 +48,13 @@ impl Agent<'_> {
         Err(failed(ErrorKind::UnexpectedEof.into()))
     }
 
-    /// Whether there may be a lease: the process runs, or has left a file.
+    /// Whether there may be a lease: the daemon runs, or has left a file.
     pub(crate) fn may_have_leases(&self) -> bool {
         UnixStream::connect(self.socket).is_ok()
             || fs::read_dir(leases_folder(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
     }
 
-    /// Connects to the process. Starts it if it does not run.
+    /// Connects to the daemon. Starts it if it does not run.
     pub(crate) fn connect(&self) -> io::Result<UnixStream> {
         match UnixStream::connect(self.socket) {
             Err(error) if is_absent(&error) => {}
@@ -72,7 +71,7 @@ impl Agent<'_> {
         UnixStream::connect(self.socket)
     }
 
-    /// Starts the process in the background.
+    /// Starts the daemon in the background.
     fn start(&self) -> io::Result<()> {
         let program =
             self.path.split(':').map(|folder| Path::new(folder).join("dhcp")).find(|program| program.is_file());
@@ -110,13 +109,13 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
 
-fn read_answer(answer: &str) -> Result<Json, Error> {
-    let json = Json::parse(answer.as_bytes())?;
+fn parse_response(response: &str) -> Result<Json, Error> {
+    let json = Json::parse(response.as_bytes())?;
     let node = Node::root(&json);
     if node.get("code")?.is_none() {
         return Ok(json);
     }
-    Err(Error::from_delegate(answer.as_bytes(), b"", String::new()))
+    Err(Error::from_delegate(response.as_bytes(), b"", String::new()))
 }
 
 #[cfg(test)]
@@ -137,7 +136,7 @@ mod tests {
             // What Go's HTTP server answers to anything else than HTTP.
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request").unwrap();
         });
-        let error = Agent { socket: &socket, path: "" }.ask(&Json::Object(Vec::new())).unwrap_err();
+        let error = DaemonClient { socket: &socket, path: "" }.ask(&Json::Object(Vec::new())).unwrap_err();
         assert!(error.msg.starts_with("the daemon of the reference plugin answers at "), "{error}");
         assert!(error.details.contains("; stop "), "{error}");
         server.join().unwrap();
@@ -145,8 +144,8 @@ mod tests {
 
     #[test]
     fn an_error_is_that_of_the_response() {
-        assert_eq!(read_answer("{}"), Ok(Json::Object(Vec::new())));
-        let error = read_answer(r#"{"code":100,"msg":"no lease","details":"connect again"}"#).unwrap_err();
+        assert_eq!(parse_response("{}"), Ok(Json::Object(Vec::new())));
+        let error = parse_response(r#"{"code":100,"msg":"no lease","details":"connect again"}"#).unwrap_err();
         assert_eq!(
             (error.code.number(), error.msg.as_str(), error.details.as_str()),
             (100, "no lease", "connect again")

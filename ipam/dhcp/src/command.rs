@@ -1,0 +1,175 @@
+//! `dhcp daemon`: the arguments of the daemon, which are those of the reference plugin, and its socket.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use system::process::inherited_descriptor;
+
+use crate::client::Limits;
+use crate::conf::SOCKET;
+use crate::daemon::Daemon;
+use crate::settings::Settings;
+use crate::socket::listen;
+
+const HELP: &str = "\
+dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
+  -socketpath PATH      its socket, /run/cni/dhcp.sock by default; \"daemonSocketPath\" of the networks must be the same.
+                        systemd can pass the socket, too
+  -hostprefix PATH      folder with the files of the host, if it runs in a container
+  -pidfile PATH         file for its process id
+  -timeout TIME         how long it waits for the answer to a request, 10s by default
+  -resendmax TIME       the longest pause before a message is sent again, 62s by default
+  -resendtimeout TIME   how long a container waits for an address, 1m by default
+  -broadcast            has no effect: servers always answer by broadcasts
+";
+
+/// The arguments, after they were parsed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Arguments {
+    settings: Settings,
+    pid_file: Option<PathBuf>,
+    /// A descriptor of the socket, if the plugin of 22bfaad has started this process.
+    listener: Option<i32>,
+}
+
+/// Runs the daemon with the arguments behind `daemon`.
+#[must_use]
+pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let fail = |text: &str| {
+        let _ = writeln!(io::stderr(), "{text}");
+        ExitCode::FAILURE
+    };
+    if arguments.iter().any(|argument| argument.trim_start_matches('-') == "help" || argument == "-h") {
+        let _ = write!(io::stdout(), "{HELP}");
+        return ExitCode::SUCCESS;
+    }
+    let arguments = match parse(&arguments) {
+        Ok(arguments) => arguments,
+        Err(error) => return fail(&format!("{error}; see: dhcp daemon -help")),
+    };
+    match serve(arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => fail(&format!("dhcp daemon: {error}")),
+    }
+}
+
+fn serve(arguments: Arguments) -> io::Result<()> {
+    let Arguments { settings, pid_file, listener } = arguments;
+    if let Some(file) = pid_file {
+        fs::write(file, std::process::id().to_string())?;
+    }
+    let listener = match listener.or_else(systemd_listener) {
+        Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
+        None => match listen(&settings.socket) {
+            // systemd has restarted this one while a plugin started another one.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
+            listener => listener?,
+        },
+    };
+    Daemon::open(settings).serve(&listener)
+}
+
+/// The first descriptor that systemd passes (`sd_listen_fds(3)`).
+fn systemd_listener() -> Option<i32> {
+    let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
+    (number("LISTEN_PID") == Some(std::process::id()) && number("LISTEN_FDS")? > 0).then_some(3)
+}
+
+/// Parses the arguments with the rules of Go: `-name value` or `-name=value`, with one or two dashes.
+fn parse(arguments: &[String]) -> Result<Arguments, String> {
+    let limits =
+        Limits { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
+    let started_by_plugin = system::daemon::is_started_on_demand();
+    let settings = Settings { socket: SOCKET.into(), host_prefix: String::new(), limits, started_by_plugin };
+    let mut parsed = Arguments { settings, pid_file: None, listener: None };
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        let name = argument.strip_prefix('-').ok_or_else(|| format!("unexpected argument {argument}"))?;
+        let name = name.strip_prefix('-').unwrap_or(name);
+        let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value.to_owned())));
+        if name == "broadcast" {
+            continue;
+        }
+        let value = value.or_else(|| rest.next().cloned()).ok_or_else(|| format!("{argument} needs a value"))?;
+        let time = || duration(&value).ok_or_else(|| format!("{argument}: expected a time like 10s, got {value:?}"));
+        let settings = &mut parsed.settings;
+        match name {
+            "socketpath" => settings.socket = value.into(),
+            "hostprefix" => settings.host_prefix = value,
+            "pidfile" => parsed.pid_file = Some(value.into()),
+            "timeout" => settings.limits.answer = time()?,
+            "resendmax" => settings.limits.pause = time()?,
+            "resendtimeout" => settings.limits.total = time()?,
+            "listener" => {
+                parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
+                settings.started_by_plugin = true;
+            }
+            _ => return Err(format!("unknown argument {argument}")),
+        }
+    }
+    let settings = &mut parsed.settings;
+    settings.socket = format!("{}{}", settings.host_prefix, settings.socket.display()).into();
+    Ok(parsed)
+}
+
+/// Parses a time like Go: numbers with units, `1m30s`.
+fn duration(text: &str) -> Option<Duration> {
+    let mut rest = text;
+    let mut total = Duration::ZERO;
+    while !rest.is_empty() {
+        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
+        let (number, behind) = rest.split_at(digits);
+        let unit = behind.find(|character: char| character.is_ascii_digit()).unwrap_or(behind.len());
+        let (unit, behind) = behind.split_at(unit);
+        let seconds = match unit {
+            "ms" => 0.001,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            _ => return None,
+        };
+        total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
+        rest = behind;
+    }
+    (!text.is_empty()).then_some(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_line(line: &str) -> Result<Arguments, String> {
+        parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_arguments_of_the_reference_plugin_are_accepted() {
+        let line = "-pidfile /run/d.pid --hostprefix=/host -socketpath /run/x.sock -broadcast -timeout 500ms -resendmax=1m30s -resendtimeout 0.5h";
+        let parsed = parse_line(line).unwrap();
+        let Settings { socket, host_prefix, limits, started_by_plugin } = parsed.settings;
+        assert_eq!(
+            (socket.to_str(), host_prefix.as_str(), started_by_plugin),
+            (Some("/host/run/x.sock"), "/host", false)
+        );
+        assert_eq!([limits.answer, limits.pause, limits.total].map(|time| time.as_millis()), [500, 90_000, 1_800_000]);
+        assert_eq!(parsed.pid_file, Some("/run/d.pid".into()));
+    }
+
+    #[test]
+    fn invalid_arguments_are_errors() {
+        for (line, text) in [
+            ("-pidfile", "-pidfile needs a value"),
+            ("-timeout 10", "-timeout: expected a time like 10s, got \"10\""),
+            ("-nonsense 1", "unknown argument -nonsense"),
+            ("x", "unexpected argument x"),
+        ] {
+            assert_eq!(parse_line(line).unwrap_err(), text);
+        }
+    }
+}
