@@ -269,13 +269,30 @@ pub(crate) fn parse_options(node: &Node<'_>, key: &str) -> Result<Options, Error
 mod tests {
     use super::*;
 
+    // The released daemons have written these files.
+    const BOUND_22BFAAD: &str = include_str!("../tests/golden/22bfaad/bound.json");
+    const BOUND_A10C115D: &str = include_str!("../tests/golden/a10c115d/bound.json");
+    const ENDED_A10C115D: &str = include_str!("../tests/golden/a10c115d/ended.json");
+
+    /// The file with another number for a key.
+    fn with_number(file: &str, key: &str, number: i64) -> String {
+        let key = format!("\"{key}\":");
+        let (before, after) = file.split_once(&key).unwrap();
+        format!("{before}{key}{number}{}", after.trim_start_matches(|digit: char| digit.is_ascii_digit()))
+    }
+
     /// A file of 22bfaad, whose lease of an hour began at this time.
     fn released_file(since: i64) -> String {
-        format!(
-            r#"{{"network":"lan","container":"one","ifname":"eth0","netns":"/run/netns/one","address":"192.168.7.20",
-            "server":"192.168.7.1","serverMac":"02:00:00:00:00:01","inode":4026532000,"since":{since},
-            "received":{{"1":"ffffff00","51":"00000e10"}},"sent":{{"12":"776562"}}}}"#
-        )
+        with_number(BOUND_22BFAAD, "since", since)
+    }
+
+    #[test]
+    fn files_of_a10c115d_are_written_as_they_were_read() {
+        for file in [BOUND_A10C115D, ENDED_A10C115D] {
+            let file = with_number(file, "sinceBoot", 1);
+            let written = Lease::parse(file.as_bytes()).unwrap().to_json().to_string();
+            assert_eq!(with_number(&written, "since", 0), with_number(&file, "since", 0));
+        }
     }
 
     #[test]
