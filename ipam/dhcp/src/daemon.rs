@@ -1,18 +1,5 @@
 //! The daemon's main loop: it answers requests, and starts the work that is due for the leases. `daemon_client`
 //! starts it.
-//!
-//! It answers on a Unix socket. A request is one line of JSON, and so is its response.
-//!
-//! | `command` | more members | response |
-//! |---|---|---|
-//! | `ADD` | `network`, `container`, `ifname`, `netns`, `options`, `priority` | the result of CNI 1.1.0 |
-//! | `CHECK` | `network`, `container`, `ifname` | `address` |
-//! | `REPAIR` | those of `ADD`; `address` and `gateway` of its result; `wait` | `address` |
-//! | `DEL` | `network`, `container`, `ifname` | `{}` |
-//! | `GC` | `network`, `valid`: a list of `container` and `ifname` | `{}` |
-//! | `STATUS` | `network`, if its containers are to be checked | `{}` |
-//!
-//! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cni::json::{Json, Node};
+use cni::json::Json;
 use cni::{Error, Version};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
@@ -35,6 +22,7 @@ use system::{file, log};
 use crate::clock::now;
 use crate::lease::Attachment;
 use crate::leases::{Leases, locked};
+use crate::protocol::{DaemonRequest, unknown_command};
 use crate::settings::Settings;
 use crate::socket::{lock, log_file};
 
@@ -202,22 +190,22 @@ impl Daemon {
             return;
         }
 
-        let response = Json::parse(line.as_bytes()).and_then(|json| self.run(&Node::root(&json)));
-        let response = response.map_or_else(|error| error.print(None), |json| json.to_string());
+        let response = self.run(&line).map_or_else(|error| error.print(None), |json| json.to_string());
         // The plugin may have been killed.
         let _ = (&*stream).write_all(format!("{}\n", response.replace('\n', " ")).as_bytes());
     }
 
-    fn run(&self, request: &Node<'_>) -> Result<Json, Error> {
+    fn run(&self, line: &str) -> Result<Json, Error> {
         let with_address = |address: Ipv4Addr| Json::Object(vec![("address".into(), address.to_string().into())]);
-        match request.required_text("command")? {
-            "ADD" => return self.leases.add(request)?.to_json(Version::V1_1_0),
-            "CHECK" => return self.leases.check(&Attachment::parse(request)?).map(with_address),
-            "REPAIR" => return self.leases.repair(request).map(with_address),
-            "DEL" => self.leases.release(&Attachment::parse(request)?),
-            "GC" => self.leases.release_invalid(request)?,
-            "STATUS" => request.text("network")?.map_or(Ok(()), |network| self.leases.status(network))?,
-            other => return Err(Error::internal(format!("unknown command {other}"))),
+        match DaemonRequest::parse(line)? {
+            DaemonRequest::Add(request) => return self.leases.add(&request)?.to_json(Version::V1_1_0),
+            DaemonRequest::Check(attachment) => return self.leases.check(&attachment).map(with_address),
+            DaemonRequest::Repair(request) => return self.leases.repair(&request).map(with_address),
+            DaemonRequest::Del(attachment) => self.leases.release(&attachment),
+            DaemonRequest::Gc { network, valid } => self.leases.release_invalid(&network, &valid),
+            DaemonRequest::Status { network: Some(network) } => self.leases.status(&network)?,
+            DaemonRequest::Status { network: None } => {}
+            DaemonRequest::Unknown => return Err(unknown_command(line)),
         }
         Ok(Json::Object(Vec::new()))
     }

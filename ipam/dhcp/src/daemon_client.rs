@@ -12,6 +12,7 @@ use system::daemon::Daemon;
 use system::running::RunningProcess;
 use system::socket::{self, Framing};
 
+use crate::protocol::DaemonRequest;
 use crate::socket::{leases_folder, lock, log_file};
 
 /// How long the daemon may need for a response. Its own timeout is shorter, unless its arguments say something else.
@@ -29,15 +30,17 @@ impl DaemonClient<'_> {
     ///
     /// # Errors
     /// The error of the response. Also if the process cannot be started, or if it is that of the reference plugin.
-    pub(crate) fn ask(&self, request: &Json) -> Result<Json, Error> {
+    pub(crate) fn ask(&self, request: &DaemonRequest) -> Result<Json, Error> {
         let failed = |error: io::Error| {
             Error::new(Code::Io, format!("error dialing DHCP daemon: {}: {error}", self.socket.display()))
                 .with_details("the daemon renews the addresses; its log is in the system's journal")
         };
+        let line = serde_json::to_string(request).map_err(|error| failed(error.into()))?;
+
         // The daemon may end when it has no lease left, just before it accepts the connection.
         for _ in 0..3 {
             let stream = self.connect().map_err(failed)?;
-            match socket::ask(&stream, &request.to_string(), Framing::Line, RESPONSE_TIMEOUT) {
+            match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
                 Ok(response) if response.is_empty() => {}
                 Ok(response) if response.starts_with("HTTP/") => return Err(self.reference_daemon_error(&stream)),
                 Ok(response) => return parse_response(&response),
@@ -136,7 +139,8 @@ mod tests {
             // What Go's HTTP server answers to anything else than HTTP.
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request").unwrap();
         });
-        let error = DaemonClient { socket: &socket, path: "" }.ask(&Json::Object(Vec::new())).unwrap_err();
+        let error =
+            DaemonClient { socket: &socket, path: "" }.ask(&DaemonRequest::Status { network: None }).unwrap_err();
         assert!(error.msg.starts_with("the daemon of the reference plugin answers at "), "{error}");
         assert!(error.details.contains("; stop "), "{error}");
         server.join().unwrap();

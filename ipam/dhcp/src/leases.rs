@@ -7,9 +7,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cni::json::Node;
 use cni::{AddResult, Code, Error};
-use ipnet::IpNet;
 use model::Mac;
 use nix::sys::resource::rlim_t;
 use system::log;
@@ -18,8 +16,9 @@ use crate::binding::Binding;
 use crate::client::{Ack, explain};
 use crate::clock::now;
 use crate::interface::Interface;
-use crate::lease::{Attachment, Lease, State, parse_options};
+use crate::lease::{Attachment, Lease, State};
 use crate::message::{CLIENT_ID, Options};
+use crate::protocol::{LeaseRequest, RepairRequest, ValidAttachment};
 use crate::renewal::Renewal;
 use crate::settings::Settings;
 use crate::store;
@@ -125,7 +124,7 @@ impl Leases {
     }
 
     /// ADD: gets an address from a server.
-    pub(crate) fn add(&self, request: &Node<'_>) -> Result<AddResult, Error> {
+    pub(crate) fn add(&self, request: &LeaseRequest) -> Result<AddResult, Error> {
         let target = self.open_target(request)?;
         self.write(&target.attachment.clone(), |slot| {
             let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
@@ -154,17 +153,15 @@ impl Leases {
         })
     }
 
-    fn open_target(&self, request: &Node<'_>) -> Result<Target, Error> {
-        let attachment = Attachment::parse(request)?;
-        let path = request.required_text("netns")?.to_owned();
+    fn open_target(&self, request: &LeaseRequest) -> Result<Target, Error> {
+        let (attachment, path) = (request.attachment.clone(), request.netns.clone());
         let opened = self.settings.open_netns(&path);
         let (netns, inode) = opened
             .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
 
-        let mut sent = parse_options(request, "options")?;
+        let mut sent = request.options.clone();
         sent.entry(CLIENT_ID).or_insert_with(|| attachment.client_id());
-        let priority = request.number("priority", 0..=u32::MAX)?.unwrap_or_default();
-        Ok(Target { attachment, path, netns, inode, sent, priority })
+        Ok(Target { attachment, path, netns, inode, sent, priority: request.priority })
     }
 
     fn acquire(&self, interface: Interface, target: &Target, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
@@ -217,11 +214,11 @@ impl Leases {
 
     /// REPAIR: asks for the address of a container whose lease is lost. With `wait`, it asks a server at once, also for
     /// a lease that has ended; otherwise that is done in the background.
-    pub(crate) fn repair(&self, request: &Node<'_>) -> Result<Ipv4Addr, Error> {
-        let (attachment, wait) = (Attachment::parse(request)?, request.flag("wait")?);
-        if wait || self.get(&attachment).is_none() {
-            self.write(&attachment, |slot| {
-                let mut renewal = slot.get().map_or_else(|| self.assume_lease(request, wait), Ok)?;
+    pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
+        let (attachment, wait) = (&request.lease.attachment, request.wait);
+        if wait || self.get(attachment).is_none() {
+            self.write(attachment, |slot| {
+                let mut renewal = slot.get().map_or_else(|| self.assume_lease(request), Ok)?;
                 if wait {
                     renewal.skip_pause();
                     renewal.advance(&self.settings, &slot.is_wanted);
@@ -230,17 +227,20 @@ impl Leases {
                 Ok::<(), Error>(())
             })?;
         }
-        self.check(&attachment)
+        self.check(attachment)
     }
 
     /// An unconfirmed lease of the address in a request.
-    fn assume_lease(&self, request: &Node<'_>, may_bring_up: bool) -> Result<Renewal, Error> {
-        let (binding, target) = (assumed_binding(request)?, self.open_target(request)?);
+    fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
+        let target = self.open_target(&request.lease)?;
         let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
-        if may_bring_up {
+        if request.wait {
             // 22bfaad brought the interface down at the end of a lease.
             interface.bring_up()?;
         }
+
+        let gateway = if let Some(IpAddr::V4(gateway)) = request.gateway { Some(gateway) } else { None };
+        let binding = Binding::assumed(request.address, gateway);
         let ack = Ack { binding, server: (Ipv4Addr::UNSPECIFIED, Mac([0; 6])), since: now() };
         Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
     }
@@ -279,17 +279,13 @@ impl Leases {
     }
 
     /// GC: gives back the addresses of all attachments of a network that are not valid.
-    pub(crate) fn release_invalid(&self, request: &Node<'_>) -> Result<(), Error> {
-        let network = request.required_text("network")?;
-        let mut valid = Vec::new();
-        for entry in request.list("valid")? {
-            valid.push((entry.required_text("container")?, entry.required_text("ifname")?));
-        }
-
-        let all: Vec<Attachment> = locked(&self.slots).keys().cloned().collect();
-        let is_valid = |one: &Attachment| one.network != network || valid.contains(&(&one.container, &one.ifname));
-        all.iter().filter(|one| !is_valid(one)).for_each(|one| self.release(one));
-        Ok(())
+    pub(crate) fn release_invalid(&self, network: &str, valid: &[ValidAttachment]) {
+        let mut invalid: Vec<Attachment> = locked(&self.slots).keys().cloned().collect();
+        invalid.retain(|attachment| {
+            attachment.network == network
+                && !valid.iter().any(|kept| kept.container == attachment.container && kept.ifname == attachment.ifname)
+        });
+        invalid.iter().for_each(|attachment| self.release(attachment));
     }
 
     /// STATUS: fails if a container of the network cannot use its address.
@@ -298,14 +294,5 @@ impl Leases {
         let Some(first) = problems.first() else { return Ok(()) };
         let details = format!("containers without a lease: {}", problems.len());
         Err(Error::new(Code::LimitedConnectivity, format!("dhcp: {first}")).with_details(details))
-    }
-}
-
-/// The `address` and the `gateway` of a request.
-fn assumed_binding(request: &Node<'_>) -> Result<Binding, Error> {
-    match (request.required_cidr("address")?, request.ip("gateway")?) {
-        (IpNet::V4(net), Some(IpAddr::V4(gateway))) => Ok(Binding::assumed(net, Some(gateway))),
-        (IpNet::V4(net), _) => Ok(Binding::assumed(net, None)),
-        _ => Err(request.invalid_value("address", "expected an IPv4 address")),
     }
 }

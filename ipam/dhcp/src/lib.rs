@@ -1,7 +1,7 @@
 //! The IPAM plugin `dhcp`: containers get their addresses from a DHCP server, like other machines of the LAN.
 //!
 //! The plugin itself is short-lived. An address must be renewed, so `daemon` has the leases; `command` parses its
-//! arguments. The plugin starts it when it is needed, and asks it through a Unix socket (`daemon_client`).
+//! arguments. The plugin starts it when it is needed, and asks it through a Unix socket (`daemon_client`, `protocol`).
 //!
 //! `leases` is the daemon's table of leases, and `renewal` what happens to each over time. `client` exchanges the
 //! packets of `message` with the servers, and `interface` changes the container's address and routes.
@@ -15,10 +15,13 @@ mod command;
 mod conf;
 mod daemon;
 mod daemon_client;
+mod hex_options;
 mod interface;
 mod lease;
+mod lease_file;
 mod leases;
 mod message;
+mod protocol;
 mod renewal;
 mod routes;
 mod settings;
@@ -29,14 +32,15 @@ use std::path::Path;
 
 use cni::json::{Json, Node};
 use cni::{AddResult, Attachment, Error, Ip, Plugin, Request, Version};
+use ipnet::IpNet;
 use model::Owner;
 use model::interface::addresses_of;
 
 use crate::conf::{Conf, SOCKET, socket};
 use crate::daemon_client::DaemonClient;
 pub use crate::daemon_client::start_daemon;
-use crate::lease::options_to_json;
 use crate::leases::DRIFT;
+use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachment};
 
 pub use command::run as run_daemon;
 pub use conf::SOCKET as DEFAULT_SOCKET;
@@ -44,12 +48,6 @@ pub use conf::SOCKET as DEFAULT_SOCKET;
 /// The IPAM plugin `dhcp`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;
-
-/// A request for the process with the leases.
-fn question(command: &str, members: impl IntoIterator<Item = (String, Json)>) -> Json {
-    let command = [("command".to_owned(), Json::from(command))];
-    Json::Object(command.into_iter().chain(members).collect())
-}
 
 /// The attachment that a request is about.
 fn attachment(request: &Request) -> lease::Attachment {
@@ -60,17 +58,18 @@ fn attachment(request: &Request) -> lease::Attachment {
     }
 }
 
-/// The members of a request for which the daemon asks a server.
-fn client_members(request: &Request, conf: &Conf) -> Result<Vec<(String, Json)>, Error> {
+/// What the daemon needs to ask a server.
+fn lease_request(request: &Request, conf: &Conf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     // The daemon has another working directory.
     let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
 
-    let mut members = attachment(request).members();
-    members.push(("netns".into(), Json::from(netns.to_string_lossy().into_owned())));
-    members.push(("options".into(), options_to_json(&conf.options)));
-    members.push(("priority".into(), u64::from(conf.priority).into()));
-    Ok(members)
+    Ok(LeaseRequest {
+        attachment: attachment(request),
+        netns: netns.to_string_lossy().into_owned(),
+        options: conf.options.clone(),
+        priority: conf.priority,
+    })
 }
 
 /// The IPv4 addresses of the interface in prevResult.
@@ -124,8 +123,8 @@ impl Plugin for Dhcp {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let (conf, socket) = (Conf::parse(request)?, socket(request)?);
-        let members = client_members(request, &conf)?;
-        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&question("ADD", members))?;
+        let add = DaemonRequest::Add(lease_request(request, &conf)?);
+        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&add)?;
         let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &response), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
         Ok(result)
@@ -141,13 +140,13 @@ impl Plugin for Dhcp {
             // The daemon does not start, for example on a full disk. The server lets the lease expire.
             return store::remove(&socket, &attachment(request));
         }
-        daemon.ask(&question("DEL", attachment(request).members())).map(drop)
+        daemon.ask(&DaemonRequest::Del(attachment(request))).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
-        let response = daemon.ask(&question("CHECK", attachment(request).members()))?;
+        let response = daemon.ask(&DaemonRequest::Check(attachment(request)))?;
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
@@ -155,13 +154,13 @@ impl Plugin for Dhcp {
     /// not wait for a server.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let (conf, socket, recorded) = (Conf::parse(request)?, socket(request)?, recorded_addresses(request)?);
-        let ip = recorded.first().ok_or_else(|| Error::config("prevResult has no IPv4 address"))?;
+        let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
+            return Err(Error::config("prevResult has no IPv4 address"));
+        };
 
-        let mut members = client_members(request, &conf)?;
-        members.push(("address".into(), ip.address.to_string().into()));
-        members.extend(ip.gateway.map(|gateway| ("gateway".into(), gateway.to_string().into())));
-        members.push(("wait".into(), (!request.is_host_only()).into()));
-        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&question("REPAIR", members))?;
+        let repair =
+            RepairRequest { lease: lease_request(request, &conf)?, address, gateway, wait: !request.is_host_only() };
+        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
         compare_address(&response, &recorded, &request.ifname)
     }
 
@@ -171,13 +170,11 @@ impl Plugin for Dhcp {
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        let entry = |one: &Attachment| {
-            let members = [("container", &one.container_id), ("ifname", &one.ifname)];
-            Json::Object(members.map(|(key, value)| (key.to_owned(), Json::from(value.as_str()))).into())
-        };
-        let valid = Json::Array(valid.iter().map(entry).collect());
-        let members = [("network".to_owned(), Json::from(request.network.as_str())), ("valid".to_owned(), valid)];
-        daemon.ask(&question("GC", members)).map(drop)
+        let valid = valid.iter().map(|attachment| ValidAttachment {
+            container: attachment.container_id.clone(),
+            ifname: attachment.ifname.clone(),
+        });
+        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.collect() }).map(drop)
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
@@ -188,7 +185,7 @@ impl Plugin for Dhcp {
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        let network = request.asks_for_all_problems().then(|| ("network".to_owned(), request.network.as_str().into()));
-        daemon.ask(&question("STATUS", network)).map(drop)
+        let network = request.asks_for_all_problems().then(|| request.network.clone());
+        daemon.ask(&DaemonRequest::Status { network }).map(drop)
     }
 }

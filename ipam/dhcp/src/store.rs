@@ -53,7 +53,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 /// Writes the file of a lease. It is not synced: no container survives a reboot.
 pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
     let path = path(socket, &lease.attachment);
-    let text = lease.to_json().to_string();
+    let text = lease.to_json().map_err(|error| file_error("save", &path, error))?;
     file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
         .map_err(|error| file_error("save", &path, error))
 }

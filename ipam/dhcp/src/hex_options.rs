@@ -1,0 +1,26 @@
+//! DHCP options in JSON, for `#[serde(with)]`: an object with their numbers, and their values in hexadecimal digits.
+
+use std::collections::BTreeMap;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serializer};
+
+use crate::message::Options;
+
+pub(crate) fn serialize<S: Serializer>(options: &Options, serializer: S) -> Result<S::Ok, S::Error> {
+    let hex = |value: &[u8]| value.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    serializer.collect_map(options.iter().map(|(number, value)| (number, hex(value))))
+}
+
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Options, D::Error> {
+    let mut options = Options::new();
+    // The keys are strings, because serde does not convert them to numbers inside of a tagged enum.
+    for (number, hex) in BTreeMap::<String, String>::deserialize(deserializer)? {
+        let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
+        let (Ok(number), Some(bytes)) = (number.parse(), bytes.collect()) else {
+            return Err(D::Error::custom(format!("option {number}: expected a number and hexadecimal digits")));
+        };
+        options.insert(number, bytes);
+    }
+    Ok(options)
+}

@@ -1,0 +1,200 @@
+//! The JSON in the file of a lease. The keys that have a default are missing in the files of 22bfaad.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use model::{Mac, Route};
+use serde::de::Error as _;
+use serde::{Deserialize, Serialize};
+
+use crate::binding::Binding;
+use crate::clock::{boot_time, now};
+use crate::hex_options;
+use crate::lease::{Attachment, Former, Lease, State};
+use crate::message::Options;
+
+/// A [`Lease`] in its file.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LeaseFile {
+    network: String,
+    container: String,
+    ifname: String,
+    netns: String,
+    inode: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    link: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mac: Option<String>,
+    #[serde(default)]
+    priority: u32,
+    #[serde(with = "hex_options")]
+    sent: Options,
+    #[serde(default)]
+    state: State,
+    address: Ipv4Addr,
+    #[serde(with = "hex_options")]
+    received: Options,
+    server: Ipv4Addr,
+    server_mac: String,
+    /// The start of the lease in seconds since 1970. It counts only without `since_boot`, because the clock may be set.
+    since: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    since_boot: Option<u64>,
+    #[serde(default)]
+    changed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former: Option<SavedFormer>,
+}
+
+/// A [`Former`] in the file.
+#[derive(Serialize, Deserialize)]
+struct SavedFormer {
+    address: Ipv4Addr,
+    #[serde(with = "hex_options")]
+    received: Options,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routes: Option<Vec<SavedRoute>>,
+}
+
+/// A [`Route`] in the file.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct SavedRoute(#[serde(with = "RouteKeys")] Route);
+
+/// The keys of a [`SavedRoute`].
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Route")]
+struct RouteKeys {
+    dst: IpNet,
+    #[serde(rename = "gw", skip_serializing_if = "Option::is_none")]
+    gateway: Option<IpAddr>,
+    #[serde(rename = "src", skip_serializing_if = "Option::is_none")]
+    source: Option<IpAddr>,
+    link: u32,
+    priority: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    table: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scope: Option<u8>,
+    mtu: u32,
+    advmss: u32,
+    onlink: bool,
+}
+
+impl Lease {
+    /// The content of the lease's file.
+    pub(crate) fn to_json(&self) -> serde_json::Result<String> {
+        let lease = self.clone();
+        serde_json::to_string(&LeaseFile {
+            network: lease.attachment.network,
+            container: lease.attachment.container,
+            ifname: lease.attachment.ifname,
+            netns: lease.netns,
+            inode: lease.inode,
+            link: lease.link.map(|(index, _)| index),
+            mac: lease.link.map(|(_, mac)| mac.to_string()),
+            priority: lease.priority,
+            sent: lease.sent,
+            state: lease.state,
+            address: lease.binding.address,
+            received: lease.binding.options,
+            server: lease.server.0,
+            server_mac: lease.server.1.to_string(),
+            since: u64::try_from(boot_time() + lease.since).unwrap_or_default(),
+            since_boot: u64::try_from(lease.since).ok(),
+            changed: lease.has_changed,
+            former: lease.former.map(|Former { binding, routes }| SavedFormer {
+                address: binding.address,
+                received: binding.options,
+                routes: routes.map(|routes| routes.into_iter().map(SavedRoute).collect()),
+            }),
+        })
+    }
+
+    /// Reads a lease from the content of its file.
+    pub(crate) fn parse(content: &[u8]) -> serde_json::Result<Self> {
+        let file: LeaseFile = serde_json::from_str(&String::from_utf8_lossy(content))?;
+        let parse_mac = |mac: &str| mac.parse::<Mac>().map_err(serde_json::Error::custom);
+        let signed = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
+        let since = file.since_boot.map_or_else(|| signed(file.since).saturating_sub(boot_time()), signed);
+
+        Ok(Self {
+            attachment: Attachment { network: file.network, container: file.container, ifname: file.ifname },
+            netns: file.netns,
+            inode: file.inode,
+            link: file.link.zip(file.mac.as_deref().map(parse_mac).transpose()?),
+            priority: file.priority,
+            sent: file.sent,
+            state: file.state,
+            binding: Binding { address: file.address, options: file.received },
+            server: (file.server, parse_mac(&file.server_mac)?),
+            since: since.min(now()),
+            has_changed: file.changed,
+            former: file.former.map(|SavedFormer { address, received, routes }| Former {
+                binding: Binding { address, options: received },
+                routes: routes.map(|routes| routes.into_iter().map(|route| route.0).collect()),
+            }),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // The released daemons have written these files.
+    const BOUND_22BFAAD: &str = include_str!("../tests/golden/22bfaad/bound.json");
+    const BOUND_A10C115D: &str = include_str!("../tests/golden/a10c115d/bound.json");
+    const ENDED_A10C115D: &str = include_str!("../tests/golden/a10c115d/ended.json");
+
+    /// The file with another number for a key.
+    fn with_number(file: &str, key: &str, number: i64) -> String {
+        let key = format!("\"{key}\":");
+        let (before, after) = file.split_once(&key).unwrap();
+        format!("{before}{key}{number}{}", after.trim_start_matches(|digit: char| digit.is_ascii_digit()))
+    }
+
+    /// A file of 22bfaad, whose lease of an hour began at this time.
+    fn released_file(since: i64) -> String {
+        with_number(BOUND_22BFAAD, "since", since)
+    }
+
+    #[test]
+    fn files_of_a10c115d_are_written_as_they_were_read() {
+        for file in [BOUND_A10C115D, ENDED_A10C115D] {
+            let file = with_number(file, "sinceBoot", 1);
+            let written = Lease::parse(file.as_bytes()).unwrap().to_json().unwrap();
+            assert_eq!(with_number(&written, "since", 0), with_number(&file, "since", 0));
+        }
+    }
+
+    #[test]
+    fn a_file_of_22bfaad_is_read_with_its_time_of_day() {
+        let started_before = |seconds| Lease::parse(released_file(boot_time() + now() - seconds).as_bytes()).unwrap();
+        let lease = started_before(3000);
+        assert!(lease.is_valid() && lease.renewal() < now() && lease.link.is_none(), "{lease:?}");
+        assert!(!started_before(3700).is_valid());
+        assert!(started_before(-9000).end() <= now() + 3600, "the clock was set back");
+    }
+
+    #[test]
+    fn a_lease_is_read_from_its_file_whatever_the_time_of_day() {
+        let released = Lease::parse(released_file(0).as_bytes()).unwrap();
+        let route = Route {
+            link: 2,
+            table: Some(100),
+            scope: Some(0),
+            source: "192.168.7.20".parse().ok(),
+            ..Route::new("10.0.0.0/8".parse().unwrap(), "192.168.7.1".parse().ok())
+        };
+        for routes in [None, Some(Vec::new()), Some(vec![route])] {
+            let former = Some(Former { binding: released.binding.clone(), routes });
+            let link = Some((2, Mac([2, 0, 0, 0, 0, 7])));
+            let lease = Lease { link, state: State::Ended, since: 1, has_changed: true, former, ..released.clone() };
+            let file = with_number(&lease.to_json().unwrap(), "since", 5);
+            assert_eq!(Lease::parse(file.as_bytes()).unwrap(), lease);
+        }
+        assert!(Lease::parse(b"{}").is_err() && Lease::parse(b"").is_err());
+    }
+}

@@ -1,0 +1,116 @@
+//! The requests to the daemon. A request is one line of JSON on its Unix socket, and so is the response.
+//!
+//! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
+
+use std::net::IpAddr;
+
+use cni::json::{Json, Node};
+use cni::{Code, Error};
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::hex_options;
+use crate::lease::Attachment;
+use crate::message::Options;
+
+/// What the plugin asks the daemon.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "UPPERCASE")]
+pub(crate) enum DaemonRequest {
+    /// The response is a result of CNI 1.1.0.
+    Add(LeaseRequest),
+    /// The response has the key `address`.
+    Check(Attachment),
+    /// The response has the key `address`.
+    Repair(RepairRequest),
+    /// The response is `{}`.
+    Del(Attachment),
+    /// The response is `{}`.
+    Gc { network: String, valid: Vec<ValidAttachment> },
+    /// Checks the containers of `network`, if there is one. The response is `{}`.
+    Status {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        network: Option<String>,
+    },
+    /// A request of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The interface for which the daemon asks a server, and what it sends.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseRequest {
+    #[serde(flatten)]
+    pub(crate) attachment: Attachment,
+    /// The absolute path of the network namespace.
+    pub(crate) netns: String,
+    #[serde(with = "hex_options")]
+    pub(crate) options: Options,
+    /// The metric of the routes. 22bfaad does not send it.
+    #[serde(default)]
+    pub(crate) priority: u32,
+}
+
+/// Asks for the address and the gateway in the result of ADD.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RepairRequest {
+    #[serde(flatten)]
+    pub(crate) lease: LeaseRequest,
+    pub(crate) address: Ipv4Net,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gateway: Option<IpAddr>,
+    /// Whether the response waits for a server.
+    pub(crate) wait: bool,
+}
+
+/// An attachment whose lease GC keeps.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ValidAttachment {
+    pub(crate) container: String,
+    pub(crate) ifname: String,
+}
+
+impl DaemonRequest {
+    /// Parses a line.
+    pub(crate) fn parse(line: &str) -> Result<Self, Error> {
+        serde_json::from_str(line).map_err(|error| Error::new(Code::Decoding, format!("invalid request: {error}")))
+    }
+}
+
+/// The error for a line that is [`DaemonRequest::Unknown`]. Plugins recognise it by its first and its last word.
+pub(crate) fn unknown_command(line: &str) -> Error {
+    let json = Json::parse(line.as_bytes()).unwrap_or(Json::Null);
+    Error::internal(format!("unknown command {}", Node::root(&json).required_text("command").unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write_again(line: &str) -> String {
+        serde_json::to_string(&DaemonRequest::parse(line).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn requests_of_a10c115d_are_written_as_they_were_read() {
+        for line in include_str!("../tests/golden/a10c115d/requests.jsonl").lines() {
+            assert_eq!(write_again(line), line);
+        }
+    }
+
+    #[test]
+    fn requests_of_22bfaad_lack_only_the_priority() {
+        for line in include_str!("../tests/golden/22bfaad/requests.jsonl").lines() {
+            assert_eq!(write_again(line).replace(r#","priority":0"#, ""), line);
+        }
+    }
+
+    #[test]
+    fn requests_of_later_releases_may_have_other_keys_and_commands() {
+        assert_eq!(write_again(r#"{"command":"STATUS","later":1}"#), r#"{"command":"STATUS"}"#);
+
+        let line = r#"{"command":"LATER","network":"lan"}"#;
+        assert!(matches!(DaemonRequest::parse(line), Ok(DaemonRequest::Unknown)));
+        assert_eq!(unknown_command(line).msg, "unknown command LATER");
+    }
+}
