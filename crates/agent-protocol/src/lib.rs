@@ -1,8 +1,7 @@
 //! What `overlay-agent` answers to the plugin `vxlan-overlay` and to `cnm overlay` on its socket: a request is one line
 //! of JSON, and so is its response.
 //!
-//! The plugin writes and reads the JSON itself, because it needs little of it and starts faster without serde. A test
-//! of the plugin ties it to these types.
+//! The plugin reads the few keys that it needs of a response itself. A test of the plugin ties them to these types.
 
 #![forbid(unsafe_code)]
 
@@ -214,7 +213,7 @@ pub struct Check {
     /// VXLAN network identifier.
     pub vni: Vni,
     /// What must be the same on all hosts.
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "DefinitionInCheck::serialize")]
     pub definition: Definition,
     /// Tunnel address of this host.
     pub local: IpAddr,
@@ -235,8 +234,20 @@ pub struct Check {
     #[serde(default)]
     pub claim: bool,
     /// Whether ports of containers are published on every host.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
+}
+
+/// The keys of a [`Definition`] in a [`Check`], which has `encrypted` only if it is true.
+#[derive(Serialize)]
+#[serde(remote = "Definition")]
+struct DefinitionInCheck {
+    name: String,
+    port: u16,
+    mtu: u32,
+    subnets: BTreeSet<IpNet>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    encrypted: bool,
 }
 
 /// What selects the tunnel address of a host.

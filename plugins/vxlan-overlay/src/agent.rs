@@ -1,10 +1,12 @@
 //! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host
 //! has.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use agent_protocol::{Definition, LocalSource, Request as AgentRequest};
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -19,8 +21,7 @@ const ADVICE: &str =
 /// The network, as the configuration of this host defines it.
 pub(crate) struct Check<'a> {
     pub(crate) vxlan: &'a Vxlan,
-    /// The JSON of `agent_protocol::LocalSource`.
-    pub(crate) local_source: &'a str,
+    pub(crate) local_source: LocalSource,
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
     pub(crate) ingress: bool,
@@ -43,7 +44,7 @@ impl Check<'_> {
     /// other, and the other hosts learn about them when the agent is started. A pod is refused instead: it would be
     /// ready, and get connections of services that do not arrive.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
-        let response = (context.overlay_agent)(&self.to_json(request)?.to_string())
+        let response = send(context, &self.to_agent_request(request)?)
             .map_err(|error| error.to_string())
             .and_then(|line| Json::parse(line.as_bytes()).map_err(|error| format!("its response is invalid: {error}")));
         let response = match &response {
@@ -71,30 +72,26 @@ impl Check<'_> {
         self.subnets.map_or(&[], |subnets| &subnets.divided)
     }
 
-    /// The JSON of `agent_protocol::Request::Check`.
-    fn to_json(&self, request: &Request) -> Result<Json, Error> {
-        let prefixes = self.divided().iter().map(|(subnet, prefix)| (subnet.to_string(), u64::from(*prefix).into()));
-        let requested = if request.command == Command::Add { request.requested_addresses()? } else { Vec::new() };
-        let mut check = object([
-            ("name", request.network.as_str().into()),
-            ("vni", u64::from(self.vxlan.vni).into()),
-            ("port", u64::from(self.vxlan.port).into()),
-            ("mtu", u64::from(self.mtu).into()),
-            ("subnets", strings(self.subnets.map_or(&[], |subnets| &subnets.network))),
-            ("local", self.vxlan.local.to_string().into()),
-            ("localSource", self.local_source.into()),
-            ("parts", strings(self.subnets.map_or(&[], |subnets| &subnets.host))),
-            ("hostPrefixes", Json::Object(prefixes.collect())),
-            ("requested", strings(&requested)),
-            ("claim", Json::Bool(request.command == Command::Add)),
-        ]);
-
-        for (key, is_set) in [("encrypted", self.encrypted), ("ingress", self.ingress)] {
-            if is_set {
-                check.set(key, Json::Bool(true));
-            }
-        }
-        Ok(object([("check", check)]))
+    fn to_agent_request(&self, request: &Request) -> Result<AgentRequest, Error> {
+        let is_add = request.command == Command::Add;
+        let requested = if is_add { request.requested_addresses()? } else { Vec::new() };
+        Ok(AgentRequest::Check(agent_protocol::Check {
+            vni: self.vxlan.vni,
+            definition: Definition {
+                name: request.network.clone(),
+                port: self.vxlan.port,
+                mtu: self.mtu,
+                subnets: self.subnets.iter().flat_map(|subnets| subnets.network.iter().copied()).collect(),
+                encrypted: self.encrypted,
+            },
+            local: self.vxlan.local,
+            local_source: Some(self.local_source),
+            host_subnets: self.subnets.map(|subnets| subnets.host.clone()).unwrap_or_default(),
+            host_prefixes: self.divided().iter().copied().collect(),
+            requested: requested.into_iter().collect(),
+            claim: is_add,
+            ingress: self.ingress,
+        }))
     }
 
     /// Reads the host subnets that the agent has saved, because it does not run. `None`: the host's address selects
@@ -140,12 +137,16 @@ impl Check<'_> {
 
 /// The tunnel address that the agent chooses for a network. If it does not run, the last one of the network.
 pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> {
-    let request = object([("tunnel", object([("vni", u64::from(vni).into())]))]);
-    if let Ok(line) = (context.overlay_agent)(&request.to_string()) {
+    if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
         return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
     }
     let (_, saved) = read_state_file(context, &format!("{vni}.json"))?;
     Node::root(&Json::parse(saved.as_bytes()).ok()?).object("tunnel").ok()??.ip("address").ok()?
+}
+
+/// Sends a request to the agent, and returns the line of its response.
+fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {
+    (context.overlay_agent)(&serde_json::to_string(request)?)
 }
 
 /// Reads the newest version of a file that the agent has saved. Returns its path and its content.
@@ -189,12 +190,4 @@ fn report_missing_agent(request: &Request, reason: &str) -> Result<(), Error> {
         }
         Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),
     }
-}
-
-fn object<const N: usize>(members: [(&str, Json); N]) -> Json {
-    Json::Object(members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
-}
-
-fn strings(values: &[impl ToString]) -> Json {
-    Json::Array(values.iter().map(|value| Json::String(value.to_string())).collect())
 }

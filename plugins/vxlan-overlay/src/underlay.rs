@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use agent_protocol::LocalSource;
 use cni::json::Node;
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -84,14 +85,14 @@ impl UnderlayConf {
         self.device.is_none() && self.local.is_none()
     }
 
-    /// What selects the tunnel address: the JSON of `agent_protocol::LocalSource`.
-    pub(crate) const fn local_source(&self, underlay: &Underlay) -> &'static str {
+    /// What selects the tunnel address.
+    pub(crate) const fn local_source(&self, underlay: &Underlay) -> LocalSource {
         if self.is_default() {
-            "default"
+            LocalSource::Default
         } else if self.local.is_none() && underlay.device != 0 {
-            "interface"
+            LocalSource::Interface
         } else {
-            "fixed"
+            LocalSource::Fixed
         }
     }
 

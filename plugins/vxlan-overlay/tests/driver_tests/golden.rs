@@ -56,7 +56,7 @@ fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_
     (overlay, serde_json::from_str(&sent.take()).unwrap())
 }
 
-/// The plugin writes and reads the JSON by hand. No field has its default value here, so a misspelt one is noticed.
+/// The plugin reads the responses by hand. No field has its default value here, so a misspelt one is noticed.
 #[test]
 fn request_and_responses_are_those_of_agent_protocol() {
     let mac = Mac::of_gateway(7);
@@ -96,6 +96,13 @@ fn request_and_responses_are_those_of_agent_protocol() {
     let problem = Problem { vni: None, host: None, msg: "what".into(), details: "remedy".into() };
     let error = parse_with_agent(&Response::Refused { error: problem }).0.unwrap_err();
     assert_eq!(error, cni::Error::config("what").with_details("remedy"));
+}
+
+#[test]
+fn the_request_has_the_keys_of_a10c115d() {
+    let released = include_str!("check-a10c115d.json");
+    let expected: serde_json::Value = serde_json::from_str(released).unwrap();
+    assert_eq!(serde_json::to_value(serde_json::from_str::<Request>(released).unwrap()).unwrap(), expected);
 }
 
 /// A host with the interface up0 (MTU 1500, 192.0.2.1/24, 2001:db8::1/64), the address 203.0.113.1 on lo, a route with
