@@ -94,6 +94,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
     }
 
+    /// Not inlined, because the plugins drop values in 7,000 places, and each copy would have 50 bytes.
+    #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         if !self.contains(pointer) {
             // SAFETY: it came from the system's allocator, with this layout.
