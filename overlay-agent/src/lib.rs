@@ -6,12 +6,10 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
-mod checksum;
 mod clock;
 pub mod cluster;
 pub mod config;
 mod encryption;
-mod examine;
 pub mod host;
 mod ingress;
 pub mod kernel;
@@ -20,14 +18,11 @@ mod names;
 pub mod networks;
 pub mod notifications;
 mod own_address;
-mod paths;
-pub mod ping;
-mod port_test;
+pub mod probe;
 mod problem;
 pub mod program;
 pub mod signals;
 pub mod socket;
-mod socket_filter;
 mod state;
 mod status;
 mod transport;

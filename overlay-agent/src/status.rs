@@ -12,8 +12,9 @@ use crate::clock::unix_time;
 use crate::cluster::{Member, Members};
 use crate::host::is_tunnel_address;
 use crate::networks::{self, LocalNetworks};
+use crate::probe::ping;
 use crate::problem::Problem;
-use crate::{ping, upgrade};
+use crate::upgrade;
 
 /// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use tracing::info;
 
 use crate::cluster::Members;
-use crate::paths::Paths;
-use crate::ping::{self, Destination};
+use crate::probe::paths::Paths;
+use crate::probe::ping::{self, Destination};
 
 /// How long a heartbeat must be missing until its host is pinged. Heartbeats are often this late, but a ping costs less
 /// than a late discovery.

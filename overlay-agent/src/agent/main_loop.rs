@@ -20,12 +20,13 @@ use crate::encryption::Encryption;
 use crate::kernel::watch_overlays;
 use crate::networks::EndpointChanges;
 use crate::notifications::{Notifications, Received};
-use crate::paths::Paths;
+use crate::own_address;
+use crate::probe::paths::Paths;
+use crate::probe::port_test;
 use crate::problem::{Problem, local_problem, network_problem};
 use crate::signals::Signal;
 use crate::socket::PendingRequest;
 use crate::state::StateDirectory;
-use crate::{own_address, port_test};
 
 /// How often everything is compared without a notification of a change.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);

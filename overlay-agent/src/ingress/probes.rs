@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tracing::debug;
 
-use crate::checksum::checksum;
+use crate::probe::checksum::checksum;
 
 /// After how many probes without a reply a closed port counts as open again.
 const SILENT_ROUNDS: u8 = 4;

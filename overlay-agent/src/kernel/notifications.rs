@@ -6,12 +6,11 @@ use netlink::{Message, messages, read_u16};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{
     AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
-    RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH, sock_filter, sock_fprog,
+    RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH,
 };
-use nix::sys::socket::setsockopt;
+use socket2::{SockFilter, SockRef};
 
 use crate::notifications::Notifications;
-use crate::socket_filter::AttachFilter;
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
@@ -23,19 +22,18 @@ const NTF_EXT_LEARNED: u32 = 0x10;
 pub fn watch_overlays() -> io::Result<Notifications> {
     let groups = [RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR];
     let notifications = Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)?.with_urgent(has_new_address);
-    let mut filter = without_remote_entries();
-    setsockopt(&notifications, AttachFilter, &sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() })?;
+    SockRef::from(&notifications).attach_filter(&without_remote_entries())?;
     Ok(notifications)
 }
 
 /// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must
 /// not be woken for them.
-fn without_remote_entries() -> [sock_filter; 7] {
+fn without_remote_entries() -> [SockFilter; 7] {
     /// Offsets of `nlmsg_type` and of `ndm_flags`.
     const KIND: u32 = 4;
     const FLAGS: u32 = 16 + 10;
     // `jt` and `jf` are the numbers of instructions that are skipped if a comparison is true and false.
-    let instruction = |code: u32, k: u32, jt, jf| sock_filter { code: code as u16, jt, jf, k };
+    let instruction = |code: u32, k: u32, jt, jf| SockFilter::new(code as u16, jt, jf, k);
     // The filter reads numbers in network byte order.
     let is_kind = |kind: u16, jt, jf| instruction(BPF_JMP | BPF_JEQ, kind.to_be().into(), jt, jf);
     [

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cnm_tests::cluster::{Cluster, Family, Node};
-use overlay_agent::ping::{path_mtu, round_trip};
+use overlay_agent::probe::ping::{path_mtu, round_trip};
 
 use crate::block_on;
 

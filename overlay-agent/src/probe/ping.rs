@@ -2,16 +2,18 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use nix::libc;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use nix::sys::socket::{setsockopt, sockopt};
 use nix::{setsockopt_impl, sockopt_impl};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 
-use crate::checksum::checksum;
+use super::checksum::checksum;
 
 /// How often a request is sent, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
@@ -34,15 +36,6 @@ sockopt_impl!(
     SetOnly,
     libc::IPPROTO_IPV6,
     libc::IPV6_MTU_DISCOVER,
-    libc::c_int
-);
-
-sockopt_impl!(
-    /// The index of the only interface by which a socket sends and receives, see socket(7).
-    BindToIfindex,
-    SetOnly,
-    libc::SOL_SOCKET,
-    libc::SO_BINDTOIFINDEX,
     libc::c_int
 );
 
@@ -125,18 +118,15 @@ impl Pinger {
     /// # Errors
     /// Without the capability `CAP_NET_RAW`.
     pub(crate) fn open(Destination { address, bridge }: Destination, timeout: Duration) -> io::Result<Self> {
-        let (family, protocol) = match address {
-            IpAddr::V4(_) => (AddressFamily::Inet, SockProtocol::Icmp),
-            IpAddr::V6(_) => (AddressFamily::Inet6, SockProtocol::IcmpV6),
-        };
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        // tokio has no type for raw sockets. Its UDP socket calls the same send(2) and recv(2).
-        let socket = UdpSocket::from_std(socket(family, SockType::Raw, flags, protocol)?.into())?;
-
-        forbid_fragments(&socket, address)?;
+        let protocol = if address.is_ipv4() { Protocol::ICMPV4 } else { Protocol::ICMPV6 };
+        let socket = Socket::new(Domain::for_address((address, 0).into()), Type::RAW.nonblocking(), Some(protocol))?;
         if let Some(bridge) = bridge {
-            setsockopt(&socket, BindToIfindex, &bridge.cast_signed())?;
+            // On Linux, this is SO_BINDTOIFINDEX, which serves both address families.
+            socket.bind_device_by_index_v4(NonZeroU32::new(bridge))?;
         }
+        // tokio has no type for raw sockets. Its UDP socket calls the same send(2) and recv(2).
+        let socket = UdpSocket::from_std(socket.into())?;
+        forbid_fragments(&socket, address)?;
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 

@@ -13,15 +13,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::time::Duration;
 
-use model::{ENCRYPTED_UNDERLAY, Vxlan};
+use model::Vxlan;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::fault::{Fault, packet_size};
+use super::ping::{self, Destination, Pinger};
 use crate::cluster::Cluster;
 use crate::kernel::OverlayTables;
-use crate::networks::{LocalNetwork, LocalNetworks, Vni};
-use crate::ping::{self, Destination, Pinger};
-use crate::problem::{Problem, network_problem};
+use crate::networks::{LocalNetworks, Vni};
+use crate::problem::Problem;
 
 /// How often a path is measured. The time is random, so that the pings to hundreds of hosts are spread.
 const INTERVAL: Range<Duration> = Duration::from_secs(12)..Duration::from_secs(18);
@@ -52,17 +53,6 @@ struct Path {
     size: usize,
     /// The other host's address in the overlay. `None` if the hosts cannot ping each other there.
     gateway: Option<Destination>,
-}
-
-/// What is wrong with a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    /// The host answers neither at its tunnel address nor in the overlay.
-    Unreachable,
-    /// It answers at its tunnel address, but not in the overlay.
-    VxlanIsDropped,
-    /// Packets may have only this size.
-    Mtu(usize),
 }
 
 /// The result of a measurement.
@@ -117,7 +107,7 @@ impl Paths {
                 let gateway = gateway.zip(kernel.bridge(vni));
                 let gateway = gateway.map(|(address, bridge)| Destination { address, bridge: Some(bridge) });
 
-                let size = (network.definition.mtu + Vxlan::overhead(record.vtep)) as usize;
+                let size = packet_size(&network.definition, record.vtep);
                 let path = Path { agent: host.address, vni, vtep: record.vtep, size, gateway };
                 let state = previous.remove(&path).unwrap_or_default();
                 let (host, is_alive) = (host.record.name.clone(), members.is_alive(host));
@@ -157,7 +147,7 @@ impl Paths {
     /// The hosts to which packets are too large, or do not arrive.
     pub(crate) fn problems(&self, local: &LocalNetworks) -> Vec<Problem> {
         let problems = self.paths.iter().filter_map(|(path, state)| {
-            Some(problem(local.get(&path.vni)?, &state.host, *path, state.confirmed_fault()?))
+            Some(state.confirmed_fault()?.problem(path.vni, &local.get(&path.vni)?.definition, &state.host, path.vtep))
         });
         problems.collect()
     }
@@ -245,44 +235,4 @@ async fn measure_mtu(Path { vtep, size, gateway, .. }: Path, timeout: Duration) 
     // In the overlay, the pings find dropped packets, but not fragmented ones.
     let overhead = Vxlan::overhead(vtep) as usize;
     Ok(Pinger::open(gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
-}
-
-fn problem(network: &LocalNetwork, host: &str, Path { vni, vtep, size, .. }: Path, fault: Fault) -> Problem {
-    let (port, is_encrypted) = (network.definition.port, network.definition.encrypted);
-    let (what, advice) = match fault {
-        Fault::Unreachable => (
-            format!("{host} does not answer pings at its tunnel address {vtep}, so its containers may be unreachable"),
-            if is_encrypted {
-                "open the UDP port of WireGuard on both hosts and between them: 4795, or the one after `port` of overlay-agent. If a \
-                 firewall drops pings, accept ICMPv6 echo requests"
-                    .to_owned()
-            } else {
-                format!(
-                    "open UDP port {port} in the firewalls of both hosts and between them. If it is open, run `cnm overlay` on that \
-                     host: it may have another address, or be behind NAT"
-                )
-            },
-        ),
-        Fault::VxlanIsDropped => (
-            format!(
-                "{host} answers pings at its tunnel address, but not in the network, so its containers may be unreachable"
-            ),
-            if is_encrypted {
-                format!(
-                    "accept UDP port {port} in the firewalls of both hosts, for packets from the interface {ENCRYPTED_UNDERLAY}"
-                )
-            } else {
-                format!("open UDP port {port} in the firewalls of both hosts and between them")
-            },
-        ),
-        Fault::Mtu(mtu) => (
-            format!("packets to {host} may have {mtu} bytes, but those of the network have up to {size}"),
-            format!(
-                "increase the MTU of the interfaces and routers between the hosts to {size}, or set `mtu` to {} in the network \
-                 configuration on all hosts, then recreate the containers",
-                mtu.saturating_sub(Vxlan::overhead(vtep) as usize)
-            ),
-        ),
-    };
-    network_problem(vni, &network.definition.name, host, &what, advice)
 }

@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 
 use agent_protocol::VXLAN_PORT;
 use agent_protocol::status::{Status, TestedPort};
-use model::{ENCRYPTED_UNDERLAY, Vxlan};
 
+use super::fault::{Fault, packet_size};
+use super::port_test;
 use crate::cluster::Members;
 use crate::networks::{Definition, LocalNetworks, Vni};
-use crate::problem::{Problem, network_problem};
+use crate::problem::Problem;
 use crate::transport::Port;
-use crate::{port_test, upgrade};
+use crate::upgrade;
 
 /// The networks that use each VXLAN port, by that port and the address of its host's agent.
 type Targets = BTreeMap<(SocketAddr, SocketAddr), Vec<(Vni, Definition)>>;
@@ -58,8 +59,8 @@ impl Results {
             for (vni, definition) in &networks {
                 let is_known =
                     |problem: &Problem| problem.vni == Some(*vni) && problem.host.as_ref() == Some(&host.name);
-                if !status.problems.iter().any(is_known) {
-                    status.problems.extend(find_problem(*vni, definition, &host.name, &tested));
+                if let Some(fault) = find_fault(definition, &tested).filter(|_| !status.problems.iter().any(is_known)) {
+                    status.problems.push(fault.problem(*vni, definition, &host.name, tested.address.ip()));
                 }
             }
             host.round_trip_seconds = host.round_trip_seconds.or(tested.round_trip_seconds);
@@ -68,28 +69,10 @@ impl Results {
     }
 }
 
-fn find_problem(vni: Vni, network: &Definition, host: &str, tested: &TestedPort) -> Option<Problem> {
-    let (address, port) = (tested.address.ip(), tested.address.port());
+fn find_fault(network: &Definition, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
-        let what = format!("VXLAN packets do not pass between this host and {host} ({address})");
-        let advice = if network.encrypted {
-            format!(
-                "open the UDP port of WireGuard (4795) on both hosts, and UDP port {port} for the interface \
-                 {ENCRYPTED_UNDERLAY}"
-            )
-        } else {
-            format!("open UDP port {port} in the firewalls of both hosts and between them")
-        };
-        return Some(network_problem(vni, &network.name, host, &what, advice));
+        return Some(Fault::VxlanIsDropped);
     }
-
-    let size = network.mtu + Vxlan::overhead(address);
-    let mtu = tested.path_mtu.filter(|mtu| *mtu < size.min(port_test::MAX_MTU.into()))?;
-    let what = format!("packets to {host} may have {mtu} bytes, but those of the network have up to {size}");
-    let advice = format!(
-        "increase the MTU between the hosts to {size}, or set `mtu` to {} in the network configuration on all hosts, then \
-         recreate the containers",
-        mtu.saturating_sub(Vxlan::overhead(address))
-    );
-    Some(network_problem(vni, &network.name, host, &what, advice))
+    let size = packet_size(network, tested.address.ip()).min(port_test::MAX_MTU.into());
+    tested.path_mtu.map(|mtu| mtu as usize).filter(|mtu| *mtu < size).map(Fault::Mtu)
 }

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use agent_protocol::status::TestedPort;
 use nix::libc;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, getsockopt, setsockopt, socket, sockopt};
+use nix::sys::socket::{getsockopt, sockopt};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
@@ -20,8 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
-use crate::ping::forbid_fragments;
-use crate::socket_filter::AttachFilter;
+use super::ping::forbid_fragments;
 use crate::transport::Port;
 
 /// How long a test may take. `cnm` waits for five seconds.
@@ -76,31 +76,25 @@ struct Listener {
 impl Listener {
     /// Opens one for each address family that the host has.
     fn open_all(test: u64) -> Vec<Self> {
-        let opened = [AddressFamily::Inet, AddressFamily::Inet6].map(|family| Self::open(family, test));
+        let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(family, test));
         opened
             .into_iter()
             .filter_map(|listener| listener.inspect_err(|error| debug!("port test: {error}")).ok())
             .collect()
     }
 
-    fn open(family: AddressFamily, test: u64) -> io::Result<Self> {
-        let socket =
-            socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, SockProtocol::Udp)?;
+    fn open(family: Domain, test: u64) -> io::Result<Self> {
+        let socket = Socket::new(family, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
 
         // IPv4 sockets also receive the IP header, to which no probe adds options.
-        let offset = if family == AddressFamily::Inet { 20 } else { 0 } + 2 * HEADER as u32;
-        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-        let mut program = [
+        let offset = if family == Domain::IPV4 { 20 } else { 0 } + 2 * HEADER as u32;
+        let step = |code: u32, jf, k| SockFilter::new(code as u16, 0, jf, k);
+        socket.attach_filter(&[
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, offset),
             step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, (test >> 32) as u32),
             step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
             step(libc::BPF_RET | libc::BPF_K, 0, 0),
-        ];
-        setsockopt(
-            &socket,
-            AttachFilter,
-            &libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() },
-        )?;
+        ])?;
         Ok(Self { socket: UdpSocket::from_std(socket.into())?, test })
     }
 

@@ -1,0 +1,70 @@
+//! What can be wrong with the path to another host, and how to correct it.
+
+use std::net::IpAddr;
+
+use model::{ENCRYPTED_UNDERLAY, Vxlan};
+
+use crate::networks::{Definition, Vni};
+use crate::problem::{Problem, network_problem};
+
+/// What is wrong with a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The host answers neither at its tunnel address nor in the overlay.
+    Unreachable,
+    /// It answers, but not to packets for its VXLAN port.
+    VxlanIsDropped,
+    /// Packets may have only this size.
+    Mtu(usize),
+}
+
+/// The size of the largest packets of a network to a tunnel address, with all headers.
+pub(super) fn packet_size(network: &Definition, vtep: IpAddr) -> usize {
+    (network.mtu + Vxlan::overhead(vtep)) as usize
+}
+
+impl Fault {
+    /// Describes the fault of the path to the `host` with the tunnel address `vtep`.
+    pub(super) fn problem(self, vni: Vni, network: &Definition, host: &str, vtep: IpAddr) -> Problem {
+        let (what, advice) = match self {
+            Self::Unreachable => {
+                let what = format!(
+                    "{host} does not answer pings at its tunnel address {vtep}, so its containers may be unreachable"
+                );
+                let next = if network.encrypted {
+                    "If a firewall drops pings, accept ICMPv6 echo requests"
+                } else {
+                    "If it is open, run `cnm overlay` on that host: it may have another address, or be behind NAT"
+                };
+                (what, format!("{}. {next}", open_ports(network)))
+            }
+            Self::VxlanIsDropped => {
+                (format!("VXLAN packets do not pass between this host and {host} ({vtep})"), open_ports(network))
+            }
+            Self::Mtu(mtu) => {
+                let size = packet_size(network, vtep);
+                let what =
+                    format!("packets to {host} may have {mtu} bytes, but those of the network have up to {size}");
+                let advice = format!(
+                    "increase the MTU of the interfaces and routers between the hosts to {size}, or set `mtu` to {} in \
+                     the network configuration on all hosts, then recreate the containers",
+                    mtu.saturating_sub(Vxlan::overhead(vtep) as usize)
+                );
+                (what, advice)
+            }
+        };
+        network_problem(vni, &network.name, host, &what, advice)
+    }
+}
+
+/// The advice to open the ports that the packets of a network need.
+fn open_ports(&Definition { port, encrypted, .. }: &Definition) -> String {
+    if encrypted {
+        format!(
+            "open the UDP port of WireGuard (4795, or the one after `port` of overlay-agent) in the firewalls of both \
+             hosts and between them, and UDP port {port} for the interface {ENCRYPTED_UNDERLAY}"
+        )
+    } else {
+        format!("open UDP port {port} in the firewalls of both hosts and between them")
+    }
+}
