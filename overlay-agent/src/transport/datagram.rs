@@ -1,7 +1,6 @@
 //! Format and encryption of a datagram: version, nonce, and the encrypted header and payload.
 
-use chacha20poly1305::aead::{Aead, Payload};
-use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use datagram_cipher::{decrypt, encrypt};
 
 use super::statistics::Rejection;
 
@@ -44,8 +43,7 @@ impl Keys {
     pub(super) fn seal(&self, version: u8, header: &Header, payload: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE] = rand::random();
         let text = [&header.encode(), payload].concat();
-        let sealed = cipher(&self.0[0]).encrypt(&XNonce::from(nonce), Payload { msg: &text, aad: &[version] });
-        [&[version], &nonce[..], &sealed.expect("only messages of more than 256 GB are refused")].concat()
+        [&[version], &nonce[..], &encrypt(&self.0[0], &nonce, &[version], &text)].concat()
     }
 
     /// Decrypts a datagram.
@@ -62,17 +60,11 @@ impl Keys {
             return Err(Rejection::Malformed);
         }
 
-        let nonce = XNonce::from(*nonce);
-        let text =
-            self.0.iter().find_map(|key| cipher(key).decrypt(&nonce, Payload { msg: sealed, aad: &[version] }).ok());
+        let text = self.0.iter().find_map(|key| decrypt(key, nonce, &[version], sealed));
         let mut text = text.ok_or(Rejection::WrongKey)?;
         let payload = text.split_off(Header::SIZE);
         Ok((Header::decode(&text).ok_or(Rejection::Malformed)?, payload))
     }
-}
-
-fn cipher(key: &[u8; KEY_SIZE]) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(key.into())
 }
 
 /// The header of a datagram.
