@@ -2,8 +2,13 @@
 
 mod dataplane;
 mod liveness;
+mod machine;
 mod main_loop;
 mod process;
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,7 +21,8 @@ use tracing::warn;
 use crate::problem::local_problem;
 use crate::signals::{Signal, Signals};
 use crate::state::StateDirectory;
-use crate::{own_address, status};
+use crate::status;
+use machine::RealMachine;
 use main_loop::{Agent, Exit};
 use process::Process;
 
@@ -31,9 +37,14 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// When the configuration is not valid, another agent runs on this host, or the agent may not change the network.
 pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -> anyhow::Result<()> {
-    let mut process = Process::start(config, socket, signals).await?;
+    let process = Process::start(Box::new(RealMachine), config, socket, signals).await?;
+    run_process(process, state, &socket.with_extension("state")).await
+}
+
+/// Runs a started process until SIGTERM. `fallback` is the directory for what cannot be saved in `state`.
+async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> anyhow::Result<()> {
     let Some(mut address) = wait_for_address(&mut process).await else { return Ok(()) };
-    let mut state = StateDirectory::open(state, &socket.with_extension("state"), &process.config.name, address.ip());
+    let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip());
     let mut is_behind_nat = false;
 
     loop {
@@ -42,7 +53,8 @@ pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
                 // A host that gets its previous address back has nothing to correct.
-                let has_returned = process.previous_address.is_some_and(|(previous, _)| own_address::has(previous));
+                let has_returned =
+                    process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
                 process.previous_address = (!has_returned).then(|| (address.ip(), Instant::now()));
                 is_behind_nat = false;
             }
@@ -59,7 +71,7 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     loop {
         let signal = tokio::select! {
             signal = process.signals.next() => Some(signal),
-            address = own_address::find(&process.config) => match address {
+            address = process.machine.find_address(&process.config) => match address {
                 Ok(address) => return Some(SocketAddr::new(address, process.config.port)),
                 Err(error) => {
                     let reason = format!("{error:#}");

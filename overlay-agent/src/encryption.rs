@@ -36,6 +36,12 @@ impl Encryption {
         Self { tunnels, addresses: OwnAddresses { outside, tunnel, is_behind_nat }, error: None }
     }
 
+    /// That of a host without WireGuard.
+    #[cfg(test)]
+    pub(crate) fn unavailable(outside: SocketAddr) -> Self {
+        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: outside.into(), error: None }
+    }
+
     /// Connects with the other hosts, and advertises how they reach this one.
     pub(crate) fn update(&mut self, cluster: &mut Cluster, config: &Config) {
         let Ok(tunnels) = &mut self.tunnels else { return };

@@ -23,6 +23,42 @@ use crate::upgrade;
 /// The change of a round-trip time that is ignored, in addition to 2 % of it. Each change rewrites the host's names.
 const JITTER: Duration = Duration::from_micros(500);
 
+/// The files of the DNS server, or those of the simulation. The methods are those of [`Directory`].
+pub(crate) trait NameFiles {
+    fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
+    fn set_remote(
+        &self,
+        network: &str,
+        entries: &[RemoteEntry],
+        keeps: &dyn Fn(IpAddr) -> bool,
+    ) -> Result<(), KernelError>;
+    fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError>;
+    fn remove_remote_except(&self, networks: &[&str]) -> Result<(), KernelError>;
+}
+
+impl NameFiles for Directory {
+    fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
+        Self::local_names(self, network)
+    }
+
+    fn set_remote(
+        &self,
+        network: &str,
+        entries: &[RemoteEntry],
+        keeps: &dyn Fn(IpAddr) -> bool,
+    ) -> Result<(), KernelError> {
+        Self::set_remote(self, network, entries, keeps)
+    }
+
+    fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
+        Self::change_remote(self, network, old, new)
+    }
+
+    fn remove_remote_except(&self, networks: &[&str]) -> Result<(), KernelError> {
+        Self::remove_remote_except(self, networks.iter().copied())
+    }
+}
+
 /// The round-trip times in the files of the DNS server, by tunnel address. Near hosts have none.
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
@@ -73,9 +109,9 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
 }
 
 /// Adds the names that the DNS server knows to the containers of this host.
-pub(crate) fn add_local(networks: &mut LocalNetworks) -> Result<(), KernelError> {
+pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> Result<(), KernelError> {
     for network in networks.values_mut() {
-        let names_by_address = Directory::unlocked().local_names(&network.definition.name)?;
+        let names_by_address = files.local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
             // Skip the first, the container id: a name may be equal to it.
             let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
@@ -90,22 +126,23 @@ pub(crate) fn add_local(networks: &mut LocalNetworks) -> Result<(), KernelError>
 ///
 /// Names that a previous process wrote stay if `keeps` returns true for the tunnel address of their host.
 pub(crate) fn write_remote(
+    files: &dyn NameFiles,
     networks: &LocalNetworks,
     remote: &RemoteNetworks,
     round_trips: &RoundTrips,
     keeps: impl Fn(IpAddr) -> bool,
 ) -> Result<(), KernelError> {
-    let directory = Directory::unlocked();
     for (vni, network) in networks {
         let endpoints = remote.get(vni).into_iter().flat_map(|network| network.endpoints.values());
         let entries: Vec<RemoteEntry> = endpoints.filter_map(|endpoint| entry(endpoint, round_trips)).collect();
-        directory.set_remote(&network.definition.name, &entries, &keeps)?;
+        files.set_remote(&network.definition.name, &entries, &keeps)?;
     }
-    directory.remove_remote_except(networks.values().map(|network| network.definition.name.as_str()))
+    files.remove_remote_except(&Vec::from_iter(networks.values().map(|network| network.definition.name.as_str())))
 }
 
 /// Writes the names of changed containers on other hosts.
 pub(crate) fn change_remote(
+    files: &dyn NameFiles,
     networks: &LocalNetworks,
     changes: &EndpointChanges,
     remote: &RemoteNetworks,
@@ -117,7 +154,7 @@ pub(crate) fn change_remote(
         let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?, round_trips));
         let (old, new): (Vec<_>, Vec<_>) = (old.collect(), new.collect());
         if !(old.is_empty() && new.is_empty()) {
-            Directory::unlocked().change_remote(&network.definition.name, &old, &new)?;
+            files.change_remote(&network.definition.name, &old, &new)?;
         }
     }
     Ok(())

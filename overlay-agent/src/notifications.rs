@@ -2,9 +2,9 @@
 
 use std::io;
 use std::mem::take;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::libc::ENOBUFS;
 use tokio::time::{Instant, sleep_until};
@@ -14,7 +14,7 @@ const COLLECT_TIME: Duration = Duration::from_millis(1);
 
 /// The kernel's notifications about some of its objects.
 pub struct Notifications {
-    socket: TokioSocket,
+    socket: Box<dyn NotificationSocket>,
     /// Whether a datagram has a notification that matters.
     is_relevant: fn(&[u8]) -> bool,
     /// Whether a datagram must not wait for further ones.
@@ -32,22 +32,34 @@ pub struct Received {
     pub lost: bool,
 }
 
-impl AsFd for Notifications {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.socket_ref().as_fd()
+/// Receives the datagrams with notifications: from the kernel, or from that of the simulation.
+#[async_trait]
+pub(crate) trait NotificationSocket: Send + 'static {
+    /// Waits for a datagram. Can be cancelled.
+    async fn receive(&mut self) -> io::Result<Vec<u8>>;
+}
+
+#[async_trait]
+impl NotificationSocket for TokioSocket {
+    async fn receive(&mut self) -> io::Result<Vec<u8>> {
+        Ok(self.recv_from_full().await?.0)
     }
 }
 
+/// Subscribes to multicast groups of a netlink protocol in the current network namespace.
+///
+/// # Errors
+/// If no netlink socket can be opened.
+pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<TokioSocket> {
+    let mut socket = TokioSocket::new(protocol)?;
+    socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
+    groups.iter().try_for_each(|group| socket.socket_ref().add_membership(*group))?;
+    Ok(socket)
+}
+
 impl Notifications {
-    /// Subscribes to multicast groups of a netlink protocol in the current network namespace.
-    ///
-    /// # Errors
-    /// If no netlink socket can be opened.
-    pub(crate) fn subscribe(protocol: isize, groups: &[u32], is_relevant: fn(&[u8]) -> bool) -> io::Result<Self> {
-        let mut socket = TokioSocket::new(protocol)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
-        groups.iter().try_for_each(|group| socket.socket_ref().add_membership(*group))?;
-        Ok(Self { socket, is_relevant, is_urgent: |_| false, received: Received::default() })
+    pub(crate) fn new(socket: impl NotificationSocket, is_relevant: fn(&[u8]) -> bool) -> Self {
+        Self { socket: Box::new(socket), is_relevant, is_urgent: |_| false, received: Received::default() }
     }
 
     /// Makes [`Notifications::changed`] return some datagrams at once.
@@ -85,8 +97,8 @@ impl Notifications {
 
     /// Waits for a datagram.
     async fn receive(&mut self) -> io::Result<()> {
-        match self.socket.recv_from_full().await {
-            Ok((datagram, _)) if (self.is_relevant)(&datagram) => self.received.datagrams.push(datagram),
+        match self.socket.receive().await {
+            Ok(datagram) if (self.is_relevant)(&datagram) => self.received.datagrams.push(datagram),
             Ok(_) => {}
             Err(error) if error.raw_os_error() == Some(ENOBUFS) => self.received.lost = true,
             Err(error) => return Err(error),

@@ -3,13 +3,11 @@
 
 use std::io;
 
-use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 
 /// The handled signals.
-pub struct Signals {
-    hangup: unix::Signal,
-    terminate: unix::Signal,
-}
+pub struct Signals(pub(crate) mpsc::UnboundedReceiver<Signal>);
 
 /// A signal, named after what it asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,14 +24,16 @@ impl Signals {
     /// # Errors
     /// If the kernel refuses it.
     pub fn listen() -> io::Result<Self> {
-        Ok(Self { hangup: signal(SignalKind::hangup())?, terminate: signal(SignalKind::terminate())? })
+        let (sender, signals) = mpsc::unbounded_channel();
+        for (kind, meaning) in [(SignalKind::hangup(), Signal::Reload), (SignalKind::terminate(), Signal::Terminate)] {
+            let (mut received, sender) = (signal(kind)?, sender.clone());
+            tokio::spawn(async move { while received.recv().await.is_some() && sender.send(meaning).is_ok() {} });
+        }
+        Ok(Self(signals))
     }
 
     /// Waits for the next signal. Can be cancelled.
     pub async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.hangup.recv() => Signal::Reload,
-            _ = self.terminate.recv() => Signal::Terminate,
-        }
+        self.0.recv().await.unwrap_or(Signal::Terminate)
     }
 }

@@ -6,18 +6,13 @@ use std::time::Duration;
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use model::{FIREWALL_LAYOUT, Mac};
-use tokio::task::JoinSet;
 
 use crate::clock::unix_time;
 use crate::cluster::{Member, Members};
 use crate::host::is_tunnel_address;
 use crate::networks::{self, LocalNetworks};
-use crate::probe::ping;
 use crate::problem::Problem;
 use crate::upgrade;
-
-/// How long to wait for the answer to a ping.
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status of an agent that knows no hosts and no networks.
 pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
@@ -64,7 +59,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.record.name.clone(),
         address: member.address,
-        alive: members.is_alive(member),
+        alive: !members.is_unreachable(member.address),
         down: false,
         version: Some(upgrade::agent_version(member.record.version.as_deref())),
         silence_seconds: members.heartbeat_age(member).as_secs_f64(),
@@ -113,21 +108,5 @@ pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr,
     for host in hosts.iter_mut().filter(|host| host.alive) {
         let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));
         host.round_trip_seconds = times.min().map(Duration::as_secs_f64);
-    }
-}
-
-/// Measures the round trip times of all hosts at once. A host that does not answer in time keeps the one it has.
-pub(crate) async fn measure_round_trips(hosts: &mut [Host]) {
-    let mut pings = JoinSet::new();
-    for (index, host) in hosts.iter().enumerate() {
-        let address = host.address.ip();
-        pings.spawn(async move { (index, ping::round_trip(address, PING_TIMEOUT).await) });
-    }
-
-    while let Some(ended) = pings.join_next().await {
-        if let Ok((index, Ok(time))) = ended {
-            let measured = time.map(|time| time.as_secs_f64());
-            hosts[index].round_trip_seconds = measured.or(hosts[index].round_trip_seconds);
-        }
     }
 }

@@ -3,23 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use model::KernelError;
 use tracing::warn;
 
-use crate::clock::STALE_TIME;
 use crate::cluster::Cluster;
-use crate::ingress::{self, Ingress};
+use crate::ingress::{self, RoutingMesh};
 use crate::kernel::{OverlayTables, Update};
-use crate::names::{self, RoundTrips};
+use crate::names::{self, NameFiles, RoundTrips};
 use crate::networks::{EndpointChanges, LocalNetworks};
 use crate::notifications::Received;
 
 /// The forwarding tables, the container DNS and the ingress rules of this host.
 pub(super) struct Dataplane {
     pub(super) kernel: OverlayTables,
-    pub(super) ingress: Ingress,
+    names: Box<dyn NameFiles>,
+    pub(super) ingress: Box<dyn RoutingMesh>,
     /// This host's networks, as the cluster knows them.
     pub(super) local: LocalNetworks,
     pub(super) round_trips: RoundTrips,
@@ -30,16 +29,16 @@ pub(super) struct Dataplane {
 }
 
 impl Dataplane {
-    pub(super) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
-        let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open(drained_path)?);
-        Ok(Self {
+    pub(super) fn new(kernel: OverlayTables, names: Box<dyn NameFiles>, ingress: Box<dyn RoutingMesh>) -> Self {
+        Self {
             kernel,
+            names,
             ingress,
             local: LocalNetworks::new(),
             round_trips: RoundTrips::default(),
             failures: BTreeSet::new(),
             is_ingress_deferred: false,
-        })
+        }
     }
 
     /// Advertises what is new on this host. Also writes the containers of the other hosts, unless the notifications in
@@ -51,7 +50,7 @@ impl Dataplane {
             None => self.write_all_remote(cluster)?,
         };
 
-        let named = names::add_local(&mut networks);
+        let named = names::add_local(&*self.names, &mut networks);
         self.note_failure(named);
         let ported = self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
         self.note_failure(ported);
@@ -83,7 +82,7 @@ impl Dataplane {
         let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
         for vni in cluster.ingress_networks().into_keys() {
             if let Some((record, remote)) = host.networks.get(&vni).zip(cluster.remote().get(&vni)) {
-                self.ingress.outages.begin(vni, record.vtep, remote);
+                self.ingress.begin_outage(vni, record.vtep, remote);
             }
         }
     }
@@ -112,7 +111,7 @@ impl Dataplane {
         self.failures = problems.into_iter().collect();
 
         let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
-        let named = names::write_remote(&networks, cluster.remote(), &self.round_trips, keeps);
+        let named = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
         self.note_failure(named);
         Ok(networks)
     }
@@ -122,7 +121,7 @@ impl Dataplane {
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
-        let named = names::change_remote(&self.local, changes, cluster.remote(), &self.round_trips);
+        let named = names::change_remote(&*self.names, &self.local, changes, cluster.remote(), &self.round_trips);
         failures.extend(named.err().map(|error| error.to_string()));
         for failure in failures {
             warn!("{failure}; the agent tries it again within ten seconds");

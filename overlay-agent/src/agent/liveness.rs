@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -9,7 +10,8 @@ use tracing::info;
 
 use crate::cluster::Members;
 use crate::probe::paths::Paths;
-use crate::probe::ping::{self, Destination};
+use crate::probe::ping;
+use crate::probe::sockets::{Destination, ProbeSockets};
 
 /// How long a heartbeat must be missing until its host is pinged. Heartbeats are often this late, but a ping costs less
 /// than a late discovery.
@@ -35,7 +37,7 @@ pub(super) struct Probe {
 
 impl Liveness {
     /// Pings the hosts whose heartbeats are missing.
-    pub(super) fn ping_late_hosts(&mut self, members: &Members, paths: &Paths) {
+    pub(super) fn ping_late_hosts(&mut self, members: &Members, paths: &Paths, sockets: &Arc<dyn ProbeSockets>) {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
@@ -43,9 +45,10 @@ impl Liveness {
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
                 let others = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
+                let answers = ping::answers(sockets.clone(), host.ip(), others, timeout);
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, it cannot be pinged. Then a host without heartbeats counts as down.
-                    let has_answered = ping::answers(host.ip(), others, timeout).await;
+                    let has_answered = answers.await;
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }

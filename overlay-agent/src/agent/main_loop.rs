@@ -4,6 +4,7 @@ mod requests;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent_protocol::{Check, LocalSource, Request};
@@ -17,12 +18,11 @@ use super::process::Process;
 use crate::clock::ticks;
 use crate::cluster::{Changes, Cluster};
 use crate::encryption::Encryption;
-use crate::kernel::watch_overlays;
 use crate::networks::EndpointChanges;
 use crate::notifications::{Notifications, Received};
-use crate::own_address;
 use crate::probe::paths::Paths;
 use crate::probe::port_test;
+use crate::probe::sockets::ProbeSockets;
 use crate::problem::{Problem, local_problem, network_problem};
 use crate::signals::Signal;
 use crate::socket::PendingRequest;
@@ -71,6 +71,7 @@ pub(super) struct Agent<'a> {
     dataplane: Dataplane,
     notifications: Notifications,
     encryption: Encryption,
+    probe_sockets: Arc<dyn ProbeSockets>,
     liveness: Liveness,
     paths: Paths,
     /// The last accepted request, if it was no ADD and lets this agent choose the host subnets. Commands that create a
@@ -87,17 +88,19 @@ impl<'a> Agent<'a> {
         address: SocketAddr,
         is_behind_nat: bool,
     ) -> anyhow::Result<Self> {
-        let saved = state.persistent_state();
-        let encryption = Encryption::open(&process.config, saved.id, address, is_behind_nat);
-        let cluster = Cluster::start(&process.config, encryption.addresses, saved).await?;
-        tokio::spawn(port_test::serve(cluster.members().port().port_tests()));
+        let (machine, saved) = (&process.machine, state.persistent_state());
+        let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
+        let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
+        let probe_sockets = machine.probe_sockets();
+        tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().port().port_tests()));
         Ok(Self {
             cluster,
-            dataplane: Dataplane::open(process.drained_path.clone())?,
-            notifications: watch_overlays().context("receive notifications of the kernel")?,
+            dataplane: machine.open_dataplane(process.drained_path.clone())?,
+            notifications: machine.watch_overlays().context("receive notifications of the kernel")?,
             process,
             state,
             encryption,
+            probe_sockets,
             liveness: Liveness::default(),
             paths: Paths::default(),
             last_status: None,
@@ -131,6 +134,10 @@ impl<'a> Agent<'a> {
                 Some(probe) = self.liveness.next() => self.on_probe(&probe),
                 true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
+                Some(Ok((request, results))) = self.process.examinations.join_next() => {
+                    self.report(request, results);
+                    Work::Nothing
+                }
                 signal = self.process.signals.next() => self.on_signal(signal),
             };
 
@@ -161,8 +168,8 @@ impl<'a> Agent<'a> {
             return Work::Exit(Exit::BehindNat);
         }
 
-        self.liveness.ping_late_hosts(self.cluster.members(), &self.paths);
-        self.paths.measure_due();
+        self.liveness.ping_late_hosts(self.cluster.members(), &self.paths, &self.probe_sockets);
+        self.paths.measure_due(&self.probe_sockets);
         self.dataplane.restore_firewall(&self.cluster);
         self.respond_to_waiting().await;
         Work::Nothing
@@ -224,7 +231,7 @@ impl<'a> Agent<'a> {
     async fn update(&mut self, received: Option<&Received>) -> anyhow::Result<Option<Exit>> {
         let address = self.encryption.addresses.outside.ip();
         let seeds = self.cluster.members().seed_addresses();
-        if let Some(new_address) = own_address::find_changed(&self.process.config, address, &seeds) {
+        if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds) {
             info!("the address of this host has changed from {address} to {new_address}");
             return Ok(Some(Exit::AddressChanged));
         }
@@ -248,7 +255,7 @@ impl<'a> Agent<'a> {
     /// What an administrator should correct.
     fn problems(&self) -> Vec<Problem> {
         let mut problems = self.cluster.problems();
-        problems.extend(self.paths.problems(&self.dataplane.local));
+        problems.extend(self.paths.problems(&self.dataplane.local, self.cluster.members()));
         problems.extend_from_slice(self.dataplane.ingress.problems());
         problems.extend(self.state.problem());
         problems.extend(self.tunnel_address_problems());

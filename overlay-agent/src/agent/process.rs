@@ -5,17 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::machine::Machine;
 use crate::config::Config;
 use crate::kernel::TunnelAddresses;
+use crate::metrics;
+use crate::probe::examine;
 use crate::signals::Signals;
 use crate::socket::{PendingRequest, Server};
-use crate::{metrics, names};
 
 /// The configuration of the process, and its inputs that do not depend on an address.
 pub(super) struct Process {
+    pub(super) machine: Box<dyn Machine>,
     config_path: PathBuf,
     /// The file with the containers that `cnm drain` has taken out.
     pub(super) drained_path: PathBuf,
@@ -24,6 +28,8 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, and since when.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
+    /// The requests of the status that wait for their probes.
+    pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
     pub(super) names_changed: Arc<Notify>,
     /// The address that this host had before, and when it changed.
@@ -33,7 +39,12 @@ pub(super) struct Process {
 
 impl Process {
     /// Reads the configuration, and opens the socket and the port of the metrics.
-    pub(super) async fn start(config_path: &Path, socket: &Path, signals: Signals) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        machine: Box<dyn Machine>,
+        config_path: &Path,
+        socket: &Path,
+        signals: Signals,
+    ) -> anyhow::Result<Self> {
         let config = Config::read(config_path)?;
         let server = Server::open(socket)?;
         if let Some(address) = config.metrics {
@@ -43,15 +54,17 @@ impl Process {
         // Requests wait in the socket from here on. An address may come much later, and must not delay the boot.
         system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
 
-        let (config_path, names_changed) = (config_path.to_owned(), names::watch_files());
+        let (config_path, names_changed) = (config_path.to_owned(), machine.watch_names());
         let drained_path = socket.with_extension("drained");
         Ok(Self {
+            machine,
             config_path,
             drained_path,
             config,
             signals,
             server,
             waiting: Vec::new(),
+            examinations: JoinSet::new(),
             names_changed,
             previous_address: None,
             tunnel_addresses: TunnelAddresses::default(),

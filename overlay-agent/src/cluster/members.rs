@@ -15,7 +15,7 @@ use super::claims::Competition;
 use super::instance::Instance;
 use super::known_hosts::{KnownHosts, LISTED};
 use super::records::{HostRecord, KnownHost, Member};
-use super::replicas::Replicas;
+use super::replicas::{REPORT_TIMEOUT, Replicas};
 use super::seeds::Seeds;
 use crate::clock::{STALE_TIME, unix_time};
 use crate::config::Config;
@@ -23,8 +23,8 @@ use crate::host::{HostId, OwnAddresses, tunnel_address};
 use crate::transport::{Datagrams, Port, Statistics};
 use crate::upgrade;
 
-/// How long the other hosts have to answer after the start of the agent, before they count as missing.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the other hosts have to answer after the start of the agent, and a new seed, before they count as missing.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many known hosts a host without contact tries each second.
 const MAX_CONTACTS: usize = 8;
@@ -190,7 +190,7 @@ impl Members {
 
     /// Whether the agent was started a moment ago, so that other hosts may not have answered yet.
     pub(super) fn is_starting(&self) -> bool {
-        self.gossip.age() < ANSWER_TIMEOUT
+        self.replicas.listening_time() < ANSWER_TIMEOUT
     }
 
     /// All other hosts that are not forgotten.
@@ -206,6 +206,16 @@ impl Members {
     /// Whether any host has received a heartbeat of a host lately. If not, its containers may still run.
     pub(crate) fn is_alive(&self, host: &Member) -> bool {
         self.replicas.is_alive(host.address)
+    }
+
+    /// Whether the heartbeats of the agent at an address are missing for so long that an administrator should know it.
+    pub(crate) fn is_unreachable(&self, agent: SocketAddr) -> bool {
+        self.replicas.heartbeat_age(agent) >= REPORT_TIMEOUT
+    }
+
+    /// Whether the agent at an address has sent heartbeats throughout the last second or more.
+    pub(crate) fn is_steady(&self, agent: SocketAddr) -> bool {
+        self.replicas.is_steady(agent)
     }
 
     /// The time since any host has received a heartbeat of a host.

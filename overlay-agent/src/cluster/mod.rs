@@ -87,7 +87,8 @@ impl Cluster {
         Self::start_on(sockets, addresses, config, state).await
     }
 
-    async fn start_on(
+    /// Like [`Cluster::start`], with an open port.
+    pub(crate) async fn start_on(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
         config: &Config,
@@ -364,10 +365,11 @@ impl Cluster {
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// The tunnel addresses of the hosts whose endpoints have all arrived. None until this host has published its
-    /// networks.
+    /// The tunnel addresses of the hosts whose endpoints are all in [`Cluster::remote`]. None until this host has
+    /// published its networks.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
-        let hosts = self.members.others().filter(|_| self.subscriptions.is_published);
+        let is_merged = self.subscriptions.is_published && self.has_merged_all_networks() && !self.view.is_outdated;
+        let hosts = self.members.others().filter(|_| is_merged);
         let complete = hosts.filter(|host| self.subscriptions.has_all_endpoints_of(host));
         // A host that has left its last network lists no tunnel address. As a rule, it was that of its agent.
         complete
@@ -378,8 +380,12 @@ impl Cluster {
     /// Whether the containers of all hosts are known, as far as they have answered after the start of this agent.
     pub(crate) fn knows_all_hosts(&self) -> bool {
         let has_joined = self.members.replicas.has_all_states && !self.subscriptions.is_joining();
-        let is_merged = self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni));
-        is_merged && (has_joined || !self.members.is_starting())
+        self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
+    }
+
+    /// Whether [`Cluster::remote`] has each network of this host. It gets one when this host first advertises it.
+    fn has_merged_all_networks(&self) -> bool {
+        self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }
 
     /// What an administrator should correct.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::members::Members;
+use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;
 use crate::host::is_tunnel_address;
 use crate::networks::{Definition, Vni};
@@ -61,10 +61,11 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
             continue;
         };
         // A host that is down is listed as such, and the others do not need it.
-        let is_dispensable = members.replicas.live_hosts(&members.this).next().is_some()
+        let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.known.iter().any(|host| host.address == address);
         let is_removed = members.known.removed().any(|host| host.address == address);
-        let is_missing = !(members.is_own_address(address) || members.answers_at(address) || members.is_starting());
+        let is_new = members.is_starting() || members.seeds.was_added_within(&seed, ANSWER_TIMEOUT);
+        let is_missing = !(members.is_own_address(address) || members.answers_at(address) || is_new);
         if is_missing && !is_dispensable && !is_removed {
             let port = address.port();
             let advice = format!(

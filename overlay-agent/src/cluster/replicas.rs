@@ -16,6 +16,11 @@ use crate::networks::Vni;
 
 /// A host is not alive if no host has received a heartbeat from it for this time.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
+/// A host is reported as unreachable after this time without a heartbeat. A busy host, or one whose agent is restarted,
+/// exceeds [`HEARTBEAT_TIMEOUT`] now and then.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a host must be alive without a break until its agent has certainly had the time to answer a request.
+const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// The last heartbeats of a process that has ended arrive within this time, because other hosts pass them on.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
 
@@ -64,6 +69,8 @@ impl Clock {
 struct Contact {
     last_heartbeat: Duration,
     first_heartbeat: Option<Duration>,
+    /// The first heartbeat since the host was last not alive.
+    alive_since: Option<Duration>,
     /// The highest heartbeat of each process of the host's agent, by its generation.
     heartbeats: HashMap<u64, Heartbeat>,
     /// Whether [`Replicas::forget`] was called since the last heartbeat.
@@ -114,6 +121,18 @@ impl Replicas {
 
     pub(super) fn is_alive(&self, address: SocketAddr) -> bool {
         self.heartbeat_age(address) < HEARTBEAT_TIMEOUT
+    }
+
+    /// Whether a host is alive, and has sent heartbeats for [`STEADY_AFTER`] since it last was not.
+    pub(super) fn is_steady(&self, address: SocketAddr) -> bool {
+        let Some(contact) = self.contacts.get(&address) else { return false };
+        self.is_alive(address)
+            && contact.alive_since.is_some_and(|since| contact.last_heartbeat >= since + STEADY_AFTER)
+    }
+
+    /// How long this process has looked for heartbeats, without the times in which it was stopped.
+    pub(super) const fn listening_time(&self) -> Duration {
+        self.clock.now
     }
 
     /// Whether a host is certainly more than an echo of a process that has ended. One with the id of this host is then
@@ -172,6 +191,8 @@ impl Replicas {
         let last = contact.heartbeats.entry(id.generation_id).or_default();
         if heartbeat > last.number {
             *last = Heartbeat { number: heartbeat, arrived: now };
+            let has_returned = now - contact.last_heartbeat >= HEARTBEAT_TIMEOUT;
+            contact.alive_since = contact.alive_since.filter(|_| !has_returned).or(Some(now));
             contact.last_heartbeat = now;
             contact.first_heartbeat.get_or_insert(now);
             contact.forgotten = false;

@@ -23,6 +23,8 @@ type Addresses = BTreeMap<String, Option<SocketAddr>>;
 pub(super) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
+    /// When the seeds were added that the first configuration did not have.
+    added: BTreeMap<String, Instant>,
     _task: JoinSet<()>,
 }
 
@@ -33,11 +35,18 @@ impl Seeds {
         let (sender, addresses) = watch::channel(Addresses::new());
         let mut task = JoinSet::new();
         task.spawn(contact_seeds(names.subscribe(), own_address, hosts, sender));
-        Self { names, addresses, _task: task }
+        Self { names, addresses, added: BTreeMap::new(), _task: task }
     }
 
-    pub(super) fn replace(&self, names: Vec<String>) {
-        self.names.send_replace(names);
+    pub(super) fn replace(&mut self, names: Vec<String>) {
+        let previous = self.names.send_replace(names.clone());
+        self.added.retain(|name, _| names.contains(name));
+        self.added.extend(names.into_iter().filter(|name| !previous.contains(name)).map(|name| (name, Instant::now())));
+    }
+
+    /// Whether a new configuration has added a seed within this time.
+    pub(super) fn was_added_within(&self, name: &str, time: Duration) -> bool {
+        self.added.get(name).is_some_and(|added| added.elapsed() < time)
     }
 
     /// The seeds whose names were looked up.

@@ -164,7 +164,8 @@ impl Subscriptions {
             }
 
             if of_all_hosts {
-                network.ask_for_endpoints(&progress.missing);
+                let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
+                network.ask_for_endpoints(&progress.missing, knows_hosts);
             }
         }
     }
@@ -214,13 +215,16 @@ impl Subscriptions {
 
 impl Subscription {
     /// Asks some of the hosts whose endpoints are `missing`, and joins the network when none are.
-    fn ask_for_endpoints(&mut self, missing: &[SocketAddr]) {
+    ///
+    /// Until this agent `knows_hosts`, none are missing. Its containers wait for them, but an ADD does not.
+    fn ask_for_endpoints(&mut self, missing: &[SocketAddr], knows_hosts: bool) {
         if missing.is_empty() {
             self.complete = Instant::now();
         }
         if !self.has_joined || self.complete.elapsed() >= WRITE_TIMEOUT {
             missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
         }
-        self.has_joined |= missing.is_empty() || self.gossip.age() >= JOIN_TIMEOUT;
+        let has_all = missing.is_empty() && (knows_hosts || self.is_visitor);
+        self.has_joined |= has_all || self.gossip.age() >= JOIN_TIMEOUT;
     }
 }

@@ -39,11 +39,11 @@ impl Members {
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
     }
 
-    /// Whether a live host sends from this address. If it is behind NAT, the others know it by another one.
+    /// Whether a reachable host sends from this address. If it is behind NAT, the others know it by another one.
     pub(super) fn answers_at(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         let translated = statistics.translated.iter().filter(|(_, source)| **source == address);
-        translated.map(|(advertised, _)| *advertised).chain([address]).any(|address| self.replicas.is_alive(address))
+        translated.map(|(advertised, _)| *advertised).chain([address]).any(|address| !self.is_unreachable(address))
     }
 
     /// The other hosts with WireGuard, also unreachable ones. `is_local` says whether this host has a network.

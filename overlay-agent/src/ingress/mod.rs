@@ -1,8 +1,9 @@
 //! The routing mesh: publishes the ports of containers on every host of their overlay, if the network has `ingress`.
 //!
-//! [`Ingress::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
-//! other hosts learn them with the containers. [`Ingress::write`] makes this host send connections to the containers of
-//! all hosts: rules that choose one, and an ingress address with a route for each container on another host.
+//! [`RoutingMesh::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
+//! other hosts learn them with the containers. [`RoutingMesh::write`] makes this host send connections to the
+//! containers of all hosts: rules that choose one, and an ingress address with a route for each container on another
+//! host.
 
 mod addresses;
 mod drained;
@@ -15,18 +16,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Instant;
 
 use agent_protocol::Problem;
+use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
 use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
+use tokio::time::Instant;
 
 use crate::clock::STALE_TIME;
 use crate::kernel::OverlayTables;
-use crate::networks::{EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetworks};
+use crate::networks::{
+    EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni,
+};
 use addresses::{Target, assign};
 use drained::{Drained, container_addresses};
 use notifications::PortChanges;
@@ -34,7 +38,53 @@ use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
 
-/// What this host does with connections to the ports of overlays.
+/// What a host does with connections to the ports of overlays: [`Ingress`], or nothing in the simulation.
+#[async_trait(?Send)]
+pub(crate) trait RoutingMesh {
+    /// Begins to receive changes of published ports.
+    fn watch(&mut self) -> Result<(), KernelError>;
+
+    /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever.
+    /// Can be cancelled.
+    async fn changed(&mut self) -> io::Result<()>;
+
+    /// What an administrator should correct.
+    fn problems(&self) -> &[Problem];
+
+    /// Probes the ports of this host's containers. Returns whether one has opened or closed.
+    fn probe(&mut self) -> bool;
+
+    /// Marks the container behind some links as drained. Returns the networks in which it has ports.
+    fn drain(
+        &mut self,
+        names: &[String],
+        local: &LocalNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<BTreeSet<String>, KernelError>;
+
+    /// Writes the published ports of this host's containers to `networks`, and whether they take connections.
+    fn add_local(
+        &mut self,
+        ingress: &IngressNetworks,
+        networks: &mut LocalNetworks,
+        remote: &RemoteNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<(), KernelError>;
+
+    /// Sends connections to the containers of `local` and `remote`.
+    fn write(
+        &mut self,
+        ingress: &IngressNetworks,
+        local: &LocalNetworks,
+        remote: &RemoteNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<(), KernelError>;
+
+    /// Lets the connections to the host with a tunnel address wait for it. `remote` still has its containers.
+    fn begin_outage(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork);
+}
+
+/// The routing mesh in the kernel.
 pub(crate) struct Ingress {
     linux: Linux,
     firewall: HostFirewall,
@@ -49,7 +99,7 @@ pub(crate) struct Ingress {
     written_generation: Option<u32>,
     probes: Probes,
     drained: Drained,
-    pub(crate) outages: Outages,
+    outages: Outages,
     /// The ports as they were last written. Empty if they are unknown.
     written: IngressPorts,
     /// Whether the kernel is known to have no ports and no hosts.
@@ -57,28 +107,9 @@ pub(crate) struct Ingress {
     problems: Vec<Problem>,
 }
 
-impl Ingress {
-    /// Opens the kernel of the current network namespace. `drained_path` is the file for [`Ingress::drain`].
-    pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
-        Ok(Self {
-            linux: Linux::open(None)?,
-            firewall: HostFirewall::new(linux::is_own_address),
-            started: Instant::now(),
-            notifications: None,
-            held: Vec::new(),
-            held_generation: None,
-            written_generation: None,
-            probes: Probes::default(),
-            drained: Drained::open(drained_path),
-            outages: Outages::default(),
-            written: IngressPorts::new(),
-            is_cleared: false,
-            problems: Vec::new(),
-        })
-    }
-
-    /// Begins to receive changes of published ports.
-    pub(crate) fn watch(&mut self) -> Result<(), KernelError> {
+#[async_trait(?Send)]
+impl RoutingMesh for Ingress {
+    fn watch(&mut self) -> Result<(), KernelError> {
         if self.notifications.is_none() {
             let notifications =
                 PortChanges::subscribe().map_err(|error| KernelError::io("receive changes of published ports", &error));
@@ -87,27 +118,22 @@ impl Ingress {
         Ok(())
     }
 
-    /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever.
-    /// Can be cancelled.
-    pub(crate) async fn changed(&mut self) -> io::Result<()> {
+    async fn changed(&mut self) -> io::Result<()> {
         match &mut self.notifications {
             Some(notifications) => notifications.next().await.inspect(|()| self.held_generation = None),
             None => std::future::pending().await,
         }
     }
 
-    /// What an administrator should correct.
-    pub(crate) fn problems(&self) -> &[Problem] {
+    fn problems(&self) -> &[Problem] {
         &self.problems
     }
 
-    /// Probes the ports of this host's containers. Returns whether one has opened or closed.
-    pub(crate) fn probe(&mut self) -> bool {
+    fn probe(&mut self) -> bool {
         self.probes.repeat()
     }
 
-    /// Marks the container behind some links as drained. Returns the networks in which it has ports.
-    pub(crate) fn drain(
+    fn drain(
         &mut self,
         names: &[String],
         local: &LocalNetworks,
@@ -132,8 +158,7 @@ impl Ingress {
         self.drained.add(&links).map(|()| networks)
     }
 
-    /// Writes the published ports of this host's containers to `networks`, and whether they take connections.
-    pub(crate) fn add_local(
+    fn add_local(
         &mut self,
         ingress: &IngressNetworks,
         networks: &mut LocalNetworks,
@@ -162,6 +187,69 @@ impl Ingress {
         let selected = self.select_networks(ingress, networks, remote, kernel)?;
         self.probes.set_targets(plan::probe_targets(&selected));
         self.add_readiness(networks, kernel)
+    }
+
+    fn write(
+        &mut self,
+        ingress: &IngressNetworks,
+        local: &LocalNetworks,
+        remote: &RemoteNetworks,
+        kernel: &OverlayTables,
+    ) -> Result<(), KernelError> {
+        let networks = self.select_networks(ingress, local, remote, kernel)?;
+        self.probes.set_targets(plan::probe_targets(&networks));
+        if networks.is_empty() && self.is_cleared {
+            return Ok(());
+        }
+        self.is_cleared = false;
+
+        let routes = self.read_routes(&networks)?;
+        let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
+        let targets: BTreeSet<Target> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
+        let addresses = assign(&existing, &targets, ingress);
+
+        // Routes come before the rules that need them, and go after them.
+        let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
+        let new = new.filter_map(|((vni, gateway), address)| {
+            let link = kernel.bridge(*vni)?;
+            Some(Change::AddRoute(Route { link, ..Route::new(IpNet::from(*address), Some(*gateway)) }))
+        });
+        self.apply(&new.collect::<Vec<_>>(), EEXIST)?;
+
+        self.write_rules(&networks, &addresses)?;
+
+        // After a start, routes to unknown containers stay: their hosts may not have answered yet.
+        let is_starting = self.started.elapsed() < STALE_TIME;
+        let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
+            Some(address) => *address != route.dst.addr(),
+            None => !is_starting,
+        });
+        self.apply(&stale.map(|(_, route)| Change::DeleteRoute(route)).collect::<Vec<_>>(), ESRCH)
+    }
+
+    fn begin_outage(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
+        self.outages.begin(vni, vtep, remote);
+    }
+}
+
+impl Ingress {
+    /// Opens the kernel of the current network namespace. `drained_path` is the file for [`RoutingMesh::drain`].
+    pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
+        Ok(Self {
+            linux: Linux::open(None)?,
+            firewall: HostFirewall::new(linux::is_own_address),
+            started: Instant::now(),
+            notifications: None,
+            held: Vec::new(),
+            held_generation: None,
+            written_generation: None,
+            probes: Probes::default(),
+            drained: Drained::open(drained_path),
+            outages: Outages::default(),
+            written: IngressPorts::new(),
+            is_cleared: false,
+            problems: Vec::new(),
+        })
     }
 
     /// Marks the closed ports and the drained containers.
@@ -220,45 +308,6 @@ impl Ingress {
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }
 
-    /// Sends connections to the containers of `local` and `remote`.
-    pub(crate) fn write(
-        &mut self,
-        ingress: &IngressNetworks,
-        local: &LocalNetworks,
-        remote: &RemoteNetworks,
-        kernel: &OverlayTables,
-    ) -> Result<(), KernelError> {
-        let networks = self.select_networks(ingress, local, remote, kernel)?;
-        self.probes.set_targets(plan::probe_targets(&networks));
-        if networks.is_empty() && self.is_cleared {
-            return Ok(());
-        }
-        self.is_cleared = false;
-
-        let routes = self.read_routes(&networks)?;
-        let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
-        let targets: BTreeSet<Target> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
-        let addresses = assign(&existing, &targets, ingress);
-
-        // Routes come before the rules that need them, and go after them.
-        let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
-        let new = new.filter_map(|((vni, gateway), address)| {
-            let link = kernel.bridge(*vni)?;
-            Some(Change::AddRoute(Route { link, ..Route::new(IpNet::from(*address), Some(*gateway)) }))
-        });
-        self.apply(&new.collect::<Vec<_>>(), EEXIST)?;
-
-        self.write_rules(&networks, &addresses)?;
-
-        // After a start, routes to unknown containers stay: their hosts may not have answered yet.
-        let is_starting = self.started.elapsed() < STALE_TIME;
-        let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
-            Some(address) => *address != route.dst.addr(),
-            None => !is_starting,
-        });
-        self.apply(&stale.map(|(_, route)| Change::DeleteRoute(route)).collect::<Vec<_>>(), ESRCH)
-    }
-
     /// The routes from ingress addresses to containers on other hosts.
     fn read_routes(&mut self, networks: &[IngressNetwork<'_>]) -> Result<BTreeMap<Target, Route>, KernelError> {
         let mut routes = BTreeMap::new();
@@ -307,7 +356,7 @@ impl Ingress {
     }
 }
 
-/// Whether changed endpoints of other hosts can change what [`Ingress::write`] writes.
+/// Whether changed endpoints of other hosts can change what [`RoutingMesh::write`] writes.
 pub(crate) fn is_concerned(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));

@@ -7,7 +7,7 @@ use netfilter::{NFTABLES_GROUP, concerns_published_ports};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use tokio::time::{Instant, timeout_at};
 
-use crate::notifications::Notifications;
+use crate::notifications::{Notifications, subscribe};
 
 /// With more bytes of notifications, `portmap` probably changes a range of ports, in many transactions.
 const RANGE_BYTES: usize = 8192;
@@ -24,7 +24,8 @@ pub(super) struct PortChanges {
 
 impl PortChanges {
     pub(super) fn subscribe() -> io::Result<Self> {
-        let notifications = Notifications::subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP], concerns_published_ports)?;
+        let notifications =
+            Notifications::new(subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP])?, concerns_published_ports);
         Ok(Self { notifications, range: None })
     }
 

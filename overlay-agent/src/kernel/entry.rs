@@ -9,7 +9,7 @@ use netlink::Batch;
 
 /// The key of an entry: the tables of an overlay have at most one entry for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Key {
+pub(crate) enum Key {
     Broadcast(IpAddr),
     Tunnel(Mac),
     Port(Mac),
@@ -29,7 +29,7 @@ impl From<Entry> for Key {
 
 /// A change of one entry of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// Creates or replaces an entry for another host's endpoint.
     SetRemote(u32, Entry),
     /// Creates or replaces a static entry for an endpoint of this host.

@@ -5,6 +5,7 @@
 //! when to call it again.
 
 mod entry;
+mod host_tables;
 mod local;
 mod notifications;
 mod overlay;
@@ -13,33 +14,28 @@ mod tunnel_addresses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use linux::Linux;
-use linux::neighbour::{self, ListedEntry};
-use model::errno::{ENODEV, ENOENT};
-use model::{Kernel as _, KernelError, Netns, Vxlan};
-use netfilter::HostFirewall;
-use netlink::{Netlink, Refusal};
+use linux::neighbour::ListedEntry;
+use model::{KernelError, Vxlan};
+use tokio::time::Instant;
 
 use crate::networks::{EndpointChanges, LocalNetworks, RemoteNetworks, Vni};
 use crate::notifications::Received;
-use crate::upgrade;
-use entry::{Change, Key};
+pub(crate) use entry::{Change, Key};
+use host_tables::KernelTables;
+pub(crate) use host_tables::{HostTables, refused};
+#[cfg(test)]
+pub(crate) use notifications::overlay_notifications;
 pub use notifications::watch_overlays;
 use overlay::{Devices, Overlay, Tables};
 use plan::endpoint_entries;
 pub(crate) use tunnel_addresses::TunnelAddresses;
 
-/// How many changes are sent at once. The kernel's answers must fit into the socket's buffer (about 200 KiB).
-const MAX_BATCH_CHANGES: usize = 128;
-
-/// The kernel of the network namespace in which it is opened.
+/// The tables of the overlays on a host.
 #[derive(Debug)]
 pub struct OverlayTables {
-    linux: Linux,
-    socket: Netlink,
-    firewall: HostFirewall,
+    host: Box<dyn HostTables>,
     /// Until then, entries that a previous process wrote stay, except those for `complete_hosts`.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
@@ -76,7 +72,7 @@ pub struct Update {
 }
 
 impl OverlayTables {
-    /// Opens the netlink sockets.
+    /// Opens the netlink sockets in the current network namespace.
     ///
     /// Entries that a previous process wrote for a host stay for `stale_time`, or until all endpoints of the host are
     /// known ([`OverlayTables::add_complete_hosts`]).
@@ -84,13 +80,13 @@ impl OverlayTables {
     /// # Errors
     /// If no netlink socket can be opened, or the kernel refuses the upgrade from 1d1cf5d.
     pub fn open(stale_time: Duration) -> Result<Self, KernelError> {
-        let socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open a netlink socket", &error))?;
-        let mut firewall = HostFirewall::new(linux::is_own_address);
-        upgrade::take_over_firewall(&mut firewall)?;
-        Ok(Self {
-            linux: Linux::open(None)?,
-            socket,
-            firewall,
+        Ok(Self::new(Box::new(KernelTables::open()?), stale_time))
+    }
+
+    /// Like [`OverlayTables::open`], for any host.
+    pub(crate) fn new(host: Box<dyn HostTables>, stale_time: Duration) -> Self {
+        Self {
+            host,
             stale_until: Instant::now() + stale_time,
             complete_hosts: BTreeSet::new(),
             hosts: BTreeMap::new(),
@@ -99,7 +95,7 @@ impl OverlayTables {
             local: None,
             senders: Vec::new(),
             generation: None,
-        })
+        }
     }
 
     /// The index of a network's bridge, as of the last update.
@@ -135,9 +131,8 @@ impl OverlayTables {
     /// # Errors
     /// If the kernel does not list its links, addresses or entries.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
-        self.foreign = self.firewall.overlays_of_other_control_planes()?;
+        self.foreign = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
-        let is_starting = self.is_starting();
 
         let mut changes = Vec::new();
         for overlay in tables.overlays().into_iter().filter(|overlay| !self.foreign.contains(&overlay.vxlan.vni)) {
@@ -147,7 +142,7 @@ impl OverlayTables {
             }
         }
 
-        let mut problems = self.apply(&changes)?;
+        let mut problems = self.host.apply(&changes)?;
         if !changes.is_empty() {
             tables = self.read_all()?;
         }
@@ -158,8 +153,7 @@ impl OverlayTables {
             vxlan: overlay.vxlan,
             hosts: overlay.broadcast_hosts(),
         });
-        // After a start, no other host is known yet. The rules of the previous process stay.
-        self.senders = senders.filter(|senders| !senders.hosts.is_empty() || !is_starting).collect();
+        self.senders = senders.collect();
         problems.extend(self.write_senders());
 
         let managed = overlays.iter().filter(|overlay| !self.foreign.contains(&overlay.vxlan.vni));
@@ -205,7 +199,7 @@ impl OverlayTables {
         if self.senders.is_empty() {
             return Vec::new();
         }
-        let generation = self.firewall.generation().ok();
+        let generation = self.host.firewall_generation();
         if std::mem::replace(&mut self.generation, generation) == generation {
             Vec::new()
         } else {
@@ -214,9 +208,10 @@ impl OverlayTables {
     }
 
     fn write_senders(&mut self) -> Vec<String> {
-        let errors = self.senders.iter().filter_map(|Senders { network, vxlan, hosts }| {
-            self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts).err()
-        });
+        let errors = self
+            .senders
+            .iter()
+            .filter_map(|Senders { network, vxlan, hosts }| self.host.set_senders(network, *vxlan, hosts).err());
         errors.map(|error| error.to_string()).collect()
     }
 
@@ -246,41 +241,15 @@ impl OverlayTables {
             let added = new.iter().filter(|new| !old.contains(new));
             changes.extend(added.map(|(link, entry)| Change::SetRemote(*link, *entry)));
         }
-        self.apply(&changes)
+        self.host.apply(&changes)
     }
 
     fn read_all(&mut self) -> Result<Tables, KernelError> {
-        let entries = neighbour::list_all(&mut self.socket);
-        self.read_links(entries.map_err(|refusal| refused("list forwarding entries", refusal))?)
+        let entries = self.host.entries()?;
+        self.read_links(entries)
     }
 
     fn read_links(&mut self, entries: Vec<ListedEntry>) -> Result<Tables, KernelError> {
-        let links = self.linux.links(Netns::Host, 0)?;
-        Ok(Tables { links, addresses: self.linux.all_addresses(Netns::Host)?, entries })
+        Ok(Tables { links: self.host.links()?, addresses: self.host.addresses()?, entries })
     }
-
-    /// Makes the changes, and returns one sentence for each that the kernel has refused.
-    fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError> {
-        let mut problems = Vec::new();
-        for chunk in changes.chunks(MAX_BATCH_CHANGES) {
-            let mut batch = self.socket.batch();
-            chunk.iter().for_each(|change| change.write(&mut batch));
-            let answers = self.socket.exchange(&batch, |_| {});
-            let answers = answers.map_err(|error| KernelError::io("change forwarding entries", &error))?;
-
-            for (change, answer) in chunk.iter().zip(answers) {
-                match answer {
-                    // The link or the entry was deleted meanwhile.
-                    Err(refusal) if [ENODEV, ENOENT].contains(&refusal.errno) => {}
-                    Err(refusal) => problems.push(refused(change.to_string(), refusal).to_string()),
-                    Ok(()) => {}
-                }
-            }
-        }
-        Ok(problems)
-    }
-}
-
-pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
 }

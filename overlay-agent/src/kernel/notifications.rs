@@ -3,6 +3,7 @@
 use std::io;
 
 use netlink::{Message, messages, read_u16};
+use netlink_sys::AsyncSocket as _;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{
     AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
@@ -10,7 +11,7 @@ use nix::libc::{
 };
 use socket2::{SockFilter, SockRef};
 
-use crate::notifications::Notifications;
+use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
@@ -21,9 +22,14 @@ const NTF_EXT_LEARNED: u32 = 0x10;
 /// If no netlink socket can be opened.
 pub fn watch_overlays() -> io::Result<Notifications> {
     let groups = [RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR];
-    let notifications = Notifications::subscribe(NETLINK_ROUTE, &groups, is_relevant)?.with_urgent(has_new_address);
-    SockRef::from(&notifications).attach_filter(&without_remote_entries())?;
-    Ok(notifications)
+    let socket = subscribe(NETLINK_ROUTE, &groups)?;
+    SockRef::from(socket.socket_ref()).attach_filter(&without_remote_entries())?;
+    Ok(overlay_notifications(socket))
+}
+
+/// Selects the notifications of a socket that can matter to an overlay.
+pub(crate) fn overlay_notifications(socket: impl NotificationSocket) -> Notifications {
+    Notifications::new(socket, is_relevant).with_urgent(has_new_address)
 }
 
 /// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must

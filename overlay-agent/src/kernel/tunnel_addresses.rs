@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use agent_protocol::LocalSource;
 use ipnet::IpNet;
-use model::{Kernel as _, KernelError, Link, Netns, Vxlan};
+use model::{KernelError, Link, Vxlan};
 use tracing::{info, warn};
 
+use super::OverlayTables;
 use super::overlay::control_plane_overlay;
-use super::{OverlayTables, refused};
 use crate::host::is_tunnel_address;
 use crate::networks::Vni;
 
@@ -32,7 +32,7 @@ impl TunnelAddresses {
         host_address: IpAddr,
         source: impl Fn(Vni) -> Option<LocalSource>,
     ) -> Result<(), KernelError> {
-        let links = kernel.linux.links(Netns::Host, 0)?;
+        let links = kernel.host.links()?;
         let mut overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
         overlays.retain(|(_, vxlan)| source(vxlan.vni) != Some(LocalSource::Fixed));
         self.originals.retain(|index, original| {
@@ -42,23 +42,16 @@ impl TunnelAddresses {
             return Ok(());
         }
 
-        let addresses = kernel.linux.all_addresses(Netns::Host)?;
-        let mut batch = kernel.socket.batch();
+        let addresses = kernel.host.addresses()?;
         for (device, vxlan) in overlays {
             let original = self.originals.get(&device.index).copied();
             let chosen = choose(&vxlan, original, host_address, &addresses);
             if let Some(address) = chosen.filter(|address| *address != vxlan.local) {
                 info!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local);
                 self.originals.entry(device.index).or_insert(vxlan.local);
-                linux::set_tunnel_address(&mut batch, device.index, address);
-            }
-        }
-
-        if batch.count() > 0 {
-            let answers = kernel.socket.exchange(&batch, |_| {});
-            let answers = answers.map_err(|error| KernelError::io("change tunnel addresses", &error))?;
-            for refusal in answers.into_iter().filter_map(Result::err) {
-                warn!("{}", refused("change a tunnel address", refusal));
+                if let Err(error) = kernel.host.set_tunnel_address(device.index, address) {
+                    warn!("{error}");
+                }
             }
         }
         Ok(())

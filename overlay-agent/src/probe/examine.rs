@@ -1,36 +1,58 @@
-//! Tests the VXLAN ports of all other hosts for `cnm status`, and describes what it finds.
+//! Probes all other hosts for a request of the status, and describes what it finds.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 
 use agent_protocol::VXLAN_PORT;
 use agent_protocol::status::{Status, TestedPort};
+use tokio::task::JoinSet;
 
 use super::fault::{Fault, packet_size};
+use super::ping::Pinger;
 use super::port_test;
+use super::sockets::ProbeSockets;
 use crate::cluster::Members;
 use crate::networks::{Definition, LocalNetworks, Vni};
 use crate::problem::Problem;
 use crate::transport::Port;
 use crate::upgrade;
 
+/// How long to wait for the answer to a ping.
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The networks that use each VXLAN port, by that port and the address of its host's agent.
 type Targets = BTreeMap<(SocketAddr, SocketAddr), Vec<(Vni, Definition)>>;
 
-/// What is to be tested.
+/// What is to be probed.
 pub(crate) struct Plan {
     port: Port,
+    /// The hosts that are pinged.
+    hosts: Vec<IpAddr>,
     targets: Targets,
 }
 
-/// The results, in the order of the targets.
-pub(crate) struct Results(Targets, Vec<TestedPort>);
+/// What the probes have found.
+pub(crate) struct Results {
+    round_trips: BTreeMap<IpAddr, Duration>,
+    targets: Targets,
+    /// In the order of the targets.
+    ports: Vec<Option<TestedPort>>,
+}
 
 impl Plan {
-    pub(crate) fn new(members: &Members, local: &LocalNetworks) -> Self {
-        let mut targets = Targets::new();
-        let alive = members.others().filter(|host| members.is_alive(host));
-        for host in alive.filter(|host| !upgrade::is_first_version(host.record.version.as_deref())) {
+    /// Plans a ping of each host.
+    pub(crate) fn new(members: &Members) -> Self {
+        let hosts = members.others().map(|host| host.address).chain(members.hosts_down().map(|host| host.address));
+        Self { port: members.port().clone(), hosts: hosts.map(|agent| agent.ip()).collect(), targets: Targets::new() }
+    }
+
+    /// Adds a test of the VXLAN ports of each host whose agent can take part in it.
+    pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
+        let Self { targets, .. } = self;
+        let running = members.others().filter(|host| !members.is_unreachable(host.address));
+        for host in running.filter(|host| !upgrade::is_first_version(host.record.version.as_deref())) {
             let count = targets.len();
             for (vni, network) in local {
                 if let Some(record) = host.networks.get(vni) {
@@ -42,19 +64,37 @@ impl Plan {
                 targets.insert((SocketAddr::new(host.address.ip(), VXLAN_PORT), host.address), Vec::new());
             }
         }
-        Self { port: members.port().clone(), targets }
     }
 
-    pub(crate) async fn run(self) -> Results {
-        let addresses: Vec<_> = self.targets.keys().copied().collect();
-        Results(self.targets, port_test::test(&self.port, &addresses).await.unwrap_or_default())
+    /// Probes all hosts at once.
+    pub(crate) async fn run(self, sockets: Arc<dyn ProbeSockets>) -> Results {
+        let Self { port, hosts, targets } = self;
+        let mut pings = JoinSet::new();
+        for host in hosts {
+            // Without CAP_NET_RAW, nothing can be measured.
+            if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
+                pings.spawn(async move { Some((host, pinger.echo(0).await?)) });
+            }
+        }
+
+        let addresses: Vec<_> = targets.keys().copied().collect();
+        let ports = port_test::test(&*sockets, &port, &addresses).await;
+        Results { round_trips: pings.join_all().await.into_iter().flatten().collect(), targets, ports }
     }
 }
 
 impl Results {
-    /// Adds the ports to their hosts, and the problems that the agent has not noticed by itself yet.
-    pub(crate) fn add_to(self, status: &mut Status) {
-        for (((_, agent), networks), tested) in self.0.into_iter().zip(self.1) {
+    /// Adds the round-trip times and the ports to their hosts, and the problems that the agent has not noticed by
+    /// itself yet. Call it when the probes have just ended.
+    pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
+        for host in &mut status.hosts {
+            let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);
+            host.round_trip_seconds = measured.or(host.round_trip_seconds);
+        }
+
+        for (((_, agent), networks), tested) in self.targets.into_iter().zip(self.ports) {
+            // An agent that was stopped or got no CPU time has not answered, whether the port is open or not.
+            let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
             for (vni, definition) in &networks {
                 let is_known =

@@ -10,3 +10,4 @@ mod fault;
 pub(crate) mod paths;
 pub mod ping;
 pub(crate) mod port_test;
+pub(crate) mod sockets;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::Vxlan;
@@ -18,8 +19,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::fault::{Fault, packet_size};
-use super::ping::{self, Destination, Pinger};
-use crate::cluster::Cluster;
+use super::ping::{self, Pinger};
+use super::sockets::{Destination, ProbeSockets};
+use crate::cluster::{Cluster, Members};
 use crate::kernel::OverlayTables;
 use crate::networks::{LocalNetworks, Vni};
 use crate::problem::Problem;
@@ -117,12 +119,13 @@ impl Paths {
     }
 
     /// Starts the measurements that are due.
-    pub(crate) fn measure_due(&mut self) {
+    pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
         let now = Some(Instant::now());
         for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.due <= now) {
             if self.started.len() < MAX_RUNNING && self.started.insert(path) {
                 let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
-                let measurement = measure(path, ping::extend_timeout(ping::TIMEOUT, round_trip), state.mtu_due <= now);
+                let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
+                let measurement = measure(sockets.clone(), path, timeout, state.mtu_due <= now);
                 // Without CAP_NET_RAW, nothing can be measured.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
             }
@@ -144,9 +147,10 @@ impl Paths {
         false
     }
 
-    /// The hosts to which packets are too large, or do not arrive.
-    pub(crate) fn problems(&self, local: &LocalNetworks) -> Vec<Problem> {
-        let problems = self.paths.iter().filter_map(|(path, state)| {
+    /// The hosts to which packets are too large, or do not arrive. An unreachable host is reported as such.
+    pub(crate) fn problems(&self, local: &LocalNetworks, members: &Members) -> Vec<Problem> {
+        let paths = self.paths.iter().filter(|(path, _)| !members.is_unreachable(path.agent));
+        let problems = paths.filter_map(|(path, state)| {
             Some(state.confirmed_fault()?.problem(path.vni, &local.get(&path.vni)?.definition, &state.host, path.vtep))
         });
         problems.collect()
@@ -199,17 +203,24 @@ impl PathState {
 
     /// The fault that is reported. Pings must have failed twice.
     fn confirmed_fault(&self) -> Option<Fault> {
-        self.fault.filter(|fault| self.is_alive && (self.is_repeated || matches!(fault, Fault::Mtu(_))))
+        self.fault.filter(|fault| self.is_repeated || matches!(fault, Fault::Mtu(_)))
     }
 }
 
 /// Pings a host, in the overlay if possible. `timeout` is that of each ping.
-async fn measure(path: Path, timeout: Duration, with_mtu: bool) -> io::Result<Measurement> {
-    let Path { agent, vtep, size, gateway, .. } = path;
-    let mut pinger = Pinger::open(gateway.unwrap_or(vtep.into()), timeout)?;
+async fn measure(
+    sockets: Arc<dyn ProbeSockets>,
+    path: Path,
+    timeout: Duration,
+    with_mtu: bool,
+) -> io::Result<Measurement> {
+    let (sockets, Path { agent, vtep, size, gateway, .. }) = (&*sockets, path);
+    let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(0).await else {
         let fault = match gateway {
-            Some(_) if ping::round_trip(vtep, timeout).await?.is_some() => Some(Fault::VxlanIsDropped),
+            Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(0).await.is_some() => {
+                Some(Fault::VxlanIsDropped)
+            }
             // The heartbeats show that the address works, so a firewall drops only the pings.
             None if vtep == agent.ip() => None,
             Some(_) | None => Some(Fault::Unreachable),
@@ -222,17 +233,22 @@ async fn measure(path: Path, timeout: Duration, with_mtu: bool) -> io::Result<Me
         }
     }
 
-    let mtu = if with_mtu { measure_mtu(path, ping::extend_timeout(ping::TIMEOUT, round_trip)).await? } else { None };
+    let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
+    let mtu = if with_mtu { measure_mtu(sockets, path, timeout).await? } else { None };
     let fault = mtu.filter(|mtu| *mtu < size).map(Fault::Mtu);
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
 /// The size of the largest packets that arrive, with all headers. `None` if the host does not answer.
-async fn measure_mtu(Path { vtep, size, gateway, .. }: Path, timeout: Duration) -> io::Result<Option<usize>> {
-    let outside = Pinger::open(vtep.into(), timeout)?.path_mtu(size).await;
+async fn measure_mtu(
+    sockets: &dyn ProbeSockets,
+    Path { vtep, size, gateway, .. }: Path,
+    timeout: Duration,
+) -> io::Result<Option<usize>> {
+    let outside = Pinger::open(sockets, vtep.into(), timeout)?.path_mtu(size).await;
     let (None, Some(gateway)) = (outside, gateway) else { return Ok(outside) };
 
     // In the overlay, the pings find dropped packets, but not fragmented ones.
     let overhead = Vxlan::overhead(vtep) as usize;
-    Ok(Pinger::open(gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
+    Ok(Pinger::open(sockets, gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
 }

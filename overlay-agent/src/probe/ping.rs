@@ -2,18 +2,14 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
-use nix::libc;
-use nix::sys::socket::{setsockopt, sockopt};
-use nix::{setsockopt_impl, sockopt_impl};
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 
 use super::checksum::checksum;
+use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
 
 /// How often a request is sent, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
@@ -21,37 +17,6 @@ const INTERVAL: Duration = Duration::from_millis(150);
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
 /// The length of an echo request without data.
 const ECHO_HEADER: usize = 8;
-
-sockopt_impl!(
-    /// Whether packets of an IPv4 socket may be fragmented, see ip(7).
-    IpMtuDiscover,
-    SetOnly,
-    libc::IPPROTO_IP,
-    libc::IP_MTU_DISCOVER,
-    libc::c_int
-);
-sockopt_impl!(
-    /// Whether packets of an IPv6 socket may be fragmented, see ipv6(7).
-    Ipv6MtuDiscover,
-    SetOnly,
-    libc::IPPROTO_IPV6,
-    libc::IPV6_MTU_DISCOVER,
-    libc::c_int
-);
-
-/// An address of another host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Destination {
-    pub(crate) address: IpAddr,
-    /// For an address in an overlay, the index of its bridge: two overlays may have the same subnet.
-    pub(crate) bridge: Option<u32>,
-}
-
-impl From<IpAddr> for Destination {
-    fn from(address: IpAddr) -> Self {
-        Self { address, bridge: None }
-    }
-}
 
 /// Extends the timeout for a near host to one with this round-trip time. Queues on the way can multiply it.
 pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duration {
@@ -67,7 +32,7 @@ pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duratio
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
 pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
-    Ok(Pinger::open(host.into(), timeout)?.echo(0).await)
+    Ok(Pinger::open(&KernelSockets, host.into(), timeout)?.echo(0).await)
 }
 
 /// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at
@@ -76,19 +41,27 @@ pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Du
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
 pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
-    Ok(Pinger::open(host.into(), TIMEOUT)?.path_mtu(size).await)
+    Ok(Pinger::open(&KernelSockets, host.into(), TIMEOUT)?.path_mtu(size).await)
 }
 
 /// Whether a host answers within `timeout`. Its `other` addresses are only pinged if it does not answer at once.
 ///
 /// Without the capability `CAP_NET_RAW`, it does not.
-pub(crate) async fn answers(address: IpAddr, others: Vec<Destination>, timeout: Duration) -> bool {
+pub(crate) async fn answers(
+    sockets: Arc<dyn ProbeSockets>,
+    address: IpAddr,
+    others: Vec<Destination>,
+    timeout: Duration,
+) -> bool {
     let delayed = others.into_iter().map(|destination| (destination, INTERVAL));
     let mut pings = JoinSet::new();
     for (destination, delay) in delayed.chain([(address.into(), Duration::ZERO)]) {
+        let sockets = sockets.clone();
         pings.spawn(async move {
             time::sleep(delay).await;
-            let Ok(mut pinger) = Pinger::open(destination, timeout.saturating_sub(delay)) else { return false };
+            let Ok(mut pinger) = Pinger::open(&*sockets, destination, timeout.saturating_sub(delay)) else {
+                return false;
+            };
             // Any ICMP packet of the host counts, for example "port unreachable" for its stopped agent.
             pinger.exchange(0, |_| Some(0)).await.is_some()
         });
@@ -104,7 +77,7 @@ pub(crate) async fn answers(address: IpAddr, others: Vec<Destination>, timeout: 
 
 /// A socket for echo requests to one address.
 pub(crate) struct Pinger {
-    socket: UdpSocket,
+    socket: Box<dyn ProbeSocket>,
     address: IpAddr,
     /// How long a request is repeated.
     timeout: Duration,
@@ -113,20 +86,13 @@ pub(crate) struct Pinger {
 }
 
 impl Pinger {
-    /// Opens a raw socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
+    /// Opens a raw socket.
     ///
     /// # Errors
     /// Without the capability `CAP_NET_RAW`.
-    pub(crate) fn open(Destination { address, bridge }: Destination, timeout: Duration) -> io::Result<Self> {
-        let protocol = if address.is_ipv4() { Protocol::ICMPV4 } else { Protocol::ICMPV6 };
-        let socket = Socket::new(Domain::for_address((address, 0).into()), Type::RAW.nonblocking(), Some(protocol))?;
-        if let Some(bridge) = bridge {
-            // On Linux, this is SO_BINDTOIFINDEX, which serves both address families.
-            socket.bind_device_by_index_v4(NonZeroU32::new(bridge))?;
-        }
-        // tokio has no type for raw sockets. Its UDP socket calls the same send(2) and recv(2).
-        let socket = UdpSocket::from_std(socket.into())?;
-        forbid_fragments(&socket, address)?;
+    pub(crate) fn open(sockets: &dyn ProbeSockets, destination: Destination, timeout: Duration) -> io::Result<Self> {
+        let (socket, address) = (sockets.open_icmp(destination)?, destination.address);
+        socket.forbid_fragments(address)?;
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
@@ -159,9 +125,7 @@ impl Pinger {
     /// Repeats a request until a packet answers one, and returns the time since that request. `answered` says which
     /// request a packet answers, counted from 0.
     async fn exchange(&mut self, size: usize, answered: impl Fn(&[u8]) -> Option<usize>) -> Option<Duration> {
-        // Fails if there is no route. From now on, packets of other hosts are not received.
         self.socket.connect(SocketAddr::new(self.address, 0)).await.ok()?;
-        while self.socket.try_recv(&mut []).is_ok() {}
 
         let mut sent: Vec<Instant> = Vec::new();
         let mut remaining = self.timeout;
@@ -176,7 +140,7 @@ impl Pinger {
                 let mut packet = [0; 128];
                 loop {
                     // The kernel reports each error of a request once.
-                    let Ok(length) = self.socket.recv(&mut packet).await else { continue };
+                    let Ok((length, _)) = self.socket.receive(&mut packet).await else { continue };
                     if let Some(time) = answered(&packet[..length]).and_then(|request| sent.get(request)) {
                         return time.elapsed();
                     }
@@ -208,17 +172,6 @@ impl Pinger {
     const fn ip_header(&self) -> usize {
         if self.address.is_ipv4() { 20 } else { 40 }
     }
-}
-
-/// Makes the kernel and routers drop packets that are too large, instead of fragmenting them.
-///
-/// `IP_PMTUDISC_PROBE` also ignores the path MTU that the kernel has learnt from a router, because it may be outdated.
-pub(crate) fn forbid_fragments(socket: &UdpSocket, host: IpAddr) -> nix::Result<()> {
-    if host.is_ipv4() {
-        return setsockopt(socket, IpMtuDiscover, &libc::IP_PMTUDISC_PROBE);
-    }
-    setsockopt(socket, Ipv6MtuDiscover, &libc::IPV6_PMTUDISC_PROBE)?;
-    setsockopt(socket, sockopt::Ipv6DontFrag, &true)
 }
 
 /// Identifier and sequence number of an echo reply. `None` for other packets.

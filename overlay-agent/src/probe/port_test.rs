@@ -6,22 +6,20 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent_protocol::status::TestedPort;
 use nix::libc;
-use nix::sys::socket::{getsockopt, sockopt};
-use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use tokio::net::UdpSocket;
+use socket2::{Domain, SockFilter};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
-use super::ping::forbid_fragments;
+use super::sockets::{ProbeSocket, ProbeSockets};
 use crate::transport::Port;
 
 /// How long a test may take. `cnm` waits for five seconds.
@@ -30,10 +28,14 @@ const TEST_TIME: Duration = Duration::from_millis(3500);
 const OPEN_TIME: Duration = Duration::from_millis(2500);
 /// How often a probe is repeated, at most.
 const INTERVAL: Duration = Duration::from_millis(50);
+/// How many probes must be lost until a port counts as closed. With fewer, this process has had too little CPU time.
+const MIN_PROBES: usize = 10;
 /// How many sizes are tried at once.
 const SIZES: u16 = 8;
-/// The size of the smallest probe. It has room for the IPv6 header.
+/// The size of the first probe.
 const MIN_SIZE: u16 = 80;
+/// The size of the probe that follows larger ones, and shows that the other agent answers. IPv6 needs 69 bytes.
+const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 /// The largest MTU that is tried.
 pub(crate) const MAX_MTU: u16 = 9216;
 /// The length of a UDP header, and that of a VXLAN header.
@@ -69,40 +71,38 @@ impl Probe {
 
 /// A raw socket that receives the probes of one test.
 struct Listener {
-    socket: UdpSocket,
+    socket: Box<dyn ProbeSocket>,
     test: u64,
 }
 
 impl Listener {
     /// Opens one for each address family that the host has.
-    fn open_all(test: u64) -> Vec<Self> {
-        let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(family, test));
+    fn open_all(sockets: &dyn ProbeSockets, test: u64) -> Vec<Self> {
+        let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
         opened
             .into_iter()
             .filter_map(|listener| listener.inspect_err(|error| debug!("port test: {error}")).ok())
             .collect()
     }
 
-    fn open(family: Domain, test: u64) -> io::Result<Self> {
-        let socket = Socket::new(family, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
-
+    fn open(sockets: &dyn ProbeSockets, family: Domain, test: u64) -> io::Result<Self> {
         // IPv4 sockets also receive the IP header, to which no probe adds options.
         let offset = if family == Domain::IPV4 { 20 } else { 0 } + 2 * HEADER as u32;
         let step = |code: u32, jf, k| SockFilter::new(code as u16, 0, jf, k);
-        socket.attach_filter(&[
+        let filter = [
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, offset),
             step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, (test >> 32) as u32),
             step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
             step(libc::BPF_RET | libc::BPF_K, 0, 0),
-        ])?;
-        Ok(Self { socket: UdpSocket::from_std(socket.into())?, test })
+        ];
+        Ok(Self { socket: sockets.open_raw_udp(family, &filter)?, test })
     }
 
     /// Waits for a probe or a response. Returns it with its sender and its destination port.
     async fn receive(&self) -> (Probe, SocketAddr) {
         let mut packet = [0; 128];
         loop {
-            let Ok((length, sender)) = self.socket.recv_from(&mut packet).await else { continue };
+            let Ok((length, sender)) = self.socket.receive(&mut packet).await else { continue };
             let udp = packet[..length].get(if sender.is_ipv4() { 20 } else { 0 }..).unwrap_or_default();
             if let Some((probe, port)) = Probe::decode(udp).filter(|(probe, _)| probe.test == self.test) {
                 return (probe, SocketAddr::new(sender.ip(), port));
@@ -111,16 +111,8 @@ impl Listener {
     }
 }
 
-/// Opens a socket with a new port, so that no firewall takes its packets for responses.
-async fn connect(to: SocketAddr) -> io::Result<UdpSocket> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(to).await?;
-    Ok(socket)
-}
-
 /// Answers the probes of the tests that other hosts request, until the agent's port is closed.
-pub(crate) async fn serve(mut requests: broadcast::Receiver<u64>) {
+pub(crate) async fn serve(sockets: Arc<dyn ProbeSockets>, mut requests: broadcast::Receiver<u64>) {
     let mut running: HashMap<u64, Instant> = HashMap::new();
     loop {
         let test = match requests.recv().await {
@@ -134,17 +126,19 @@ pub(crate) async fn serve(mut requests: broadcast::Receiver<u64>) {
         }
 
         running.insert(test, Instant::now());
-        for listener in Listener::open_all(test) {
-            tokio::spawn(timeout(TEST_TIME, respond(listener)));
+        for listener in Listener::open_all(&*sockets, test) {
+            tokio::spawn(timeout(TEST_TIME, respond(sockets.clone(), listener)));
         }
     }
 }
 
-async fn respond(listener: Listener) {
+async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
     loop {
         let (probe, sender) = listener.receive().await;
+        // Each response has a new source port, so that no firewall takes it for part of a connection.
         if !probe.is_response
-            && let Ok(socket) = connect(sender).await
+            && let Ok(socket) = sockets.open_udp(sender.ip())
+            && socket.connect(sender).await.is_ok()
         {
             // Ignore errors: the other host reports that no response has arrived.
             let _ = socket.send(&Probe { is_response: true, ..probe }.encode()).await;
@@ -152,13 +146,22 @@ async fn respond(listener: Listener) {
     }
 }
 
-/// Tests ports, each with the address of the agent on its host. Returns `None` without the capability `CAP_NET_RAW`.
-pub(crate) async fn test(port: &Port, targets: &[(SocketAddr, SocketAddr)]) -> Option<Vec<TestedPort>> {
+/// Tests ports, each with the address of the agent on its host. A port has no result if this process lacks the
+/// capability `CAP_NET_RAW`, or CPU time.
+pub(crate) async fn test(
+    sockets: &dyn ProbeSockets,
+    port: &Port,
+    targets: &[(SocketAddr, SocketAddr)],
+) -> Vec<Option<TestedPort>> {
+    if targets.is_empty() {
+        return Vec::new();
+    }
+
     let test = rand::random();
     let (senders, receivers): (Vec<_>, Vec<_>) = targets.iter().map(|_| mpsc::unbounded_channel()).unzip();
     let senders: Arc<[_]> = senders.into();
     let mut listeners = JoinSet::new();
-    for listener in Listener::open_all(test) {
+    for listener in Listener::open_all(sockets, test) {
         let senders = senders.clone();
         listeners.spawn(async move {
             loop {
@@ -171,99 +174,102 @@ pub(crate) async fn test(port: &Port, targets: &[(SocketAddr, SocketAddr)]) -> O
         });
     }
     if listeners.is_empty() {
-        return None;
+        return vec![None; targets.len()];
     }
 
     let mut running = Vec::new();
     for ((&(address, agent), responses), target) in targets.iter().zip(receivers).zip(0..) {
         let probe = Probe { test, target, size: 0, is_response: false };
-        running.push(tokio::spawn(test_port(port.clone(), agent, address, probe, responses)));
+        let path = sockets.open_udp(address.ip()).map(|socket| Path { socket, address, probe, responses });
+        let port = port.clone();
+        running.push(tokio::spawn(async move {
+            let Ok(path) = path else { return Some(closed(address)) };
+            path.test(&port, agent).await
+        }));
     }
     let mut results = Vec::new();
     for task in running {
-        results.push(task.await.ok()?);
+        results.push(task.await.unwrap_or_default());
     }
-    Some(results)
+    results
 }
 
-async fn test_port(
-    port: Port,
-    agent: SocketAddr,
-    address: SocketAddr,
-    probe: Probe,
-    responses: mpsc::UnboundedReceiver<u16>,
-) -> TestedPort {
-    let start = Instant::now();
-    let closed = TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None };
-    let Ok(socket) = connect(address).await else { return closed };
-    let mut path = Path { socket, address, probe, responses, pause: INTERVAL };
-
-    // The size tells the responses apart, so that one to an earlier probe does not shorten the time.
-    let mut sent = Vec::new();
-    let (smallest, round_trip) = loop {
-        if start.elapsed() > OPEN_TIME {
-            return closed;
-        }
-        port.request_port_test(agent, probe.test);
-        sent.push(Instant::now());
-        let size = path.send_all(&[MIN_SIZE + sent.len() as u16 - 1]).await;
-        if let Some((size, time)) =
-            size.and_then(|size| Some((size, sent.get(usize::from(size.checked_sub(MIN_SIZE)?))?)))
-        {
-            break (size, time.elapsed());
-        }
-    };
-
-    path.pause = INTERVAL.max(round_trip * 2);
-    let path_mtu = timeout_at(start + TEST_TIME, path.find_mtu(smallest)).await.ok().flatten();
-    TestedPort {
-        address,
-        open: true,
-        path_mtu: path_mtu.map(u32::from),
-        round_trip_seconds: Some(round_trip.as_secs_f64()),
-    }
+const fn closed(address: SocketAddr) -> TestedPort {
+    TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None }
 }
 
 /// The way to one port.
 struct Path {
-    socket: UdpSocket,
+    socket: Box<dyn ProbeSocket>,
     address: SocketAddr,
     probe: Probe,
     /// The sizes of the probes that have arrived.
     responses: mpsc::UnboundedReceiver<u16>,
-    /// How long to wait for a response.
-    pause: Duration,
 }
 
 impl Path {
-    /// Sends probes of ascending sizes. Returns the largest size for which a response arrives.
-    async fn send_all(&mut self, sizes: &[u16]) -> Option<u16> {
-        let headers = if self.address.is_ipv4() { 20 } else { 40 } + HEADER;
-        for &size in sizes {
-            let mut payload = Probe { size, ..self.probe }.encode();
-            payload.resize(usize::from(size) - headers, 0);
-            // The first attempt fails if the kernel reports an ICMP error of a previous probe.
-            if self.socket.send(&payload).await.is_err() {
-                let _ = self.socket.send(&payload).await;
-            }
+    /// Tests the port. `agent` is that of its host.
+    async fn test(mut self, port: &Port, agent: SocketAddr) -> Option<TestedPort> {
+        let (start, address) = (Instant::now(), self.address);
+        if self.socket.connect(address).await.is_err() {
+            return Some(closed(address));
         }
 
-        let (end, mut largest) = (Instant::now() + self.pause, None);
+        // The size tells the responses apart, so that one to an earlier probe does not shorten the time.
+        let mut sent = Vec::new();
+        let (smallest, round_trip) = loop {
+            if start.elapsed() > OPEN_TIME {
+                return (sent.len() >= MIN_PROBES).then(|| closed(address));
+            }
+            port.request_port_test(agent, self.probe.test);
+            let size = MIN_SIZE + sent.len() as u16;
+            sent.push(Instant::now());
+            self.send(size).await;
+            if let Ok(Some(size)) = timeout(INTERVAL, self.responses.recv()).await
+                && let Some(time) = size.checked_sub(MIN_SIZE).and_then(|number| sent.get(usize::from(number)))
+            {
+                break (size, time.elapsed());
+            }
+        };
+
+        let search = self.find_mtu(smallest, INTERVAL.max(round_trip * 2));
+        let path_mtu = timeout_at(start + TEST_TIME, search).await.ok().flatten().map(u32::from);
+        Some(TestedPort { address, open: true, path_mtu, round_trip_seconds: Some(round_trip.as_secs_f64()) })
+    }
+
+    async fn send(&self, size: u16) {
+        let headers = if self.address.is_ipv4() { 20 } else { 40 } + HEADER;
+        let mut payload = Probe { size, ..self.probe }.encode();
+        payload.resize(usize::from(size) - headers, 0);
+        // The first attempt fails if the kernel reports an ICMP error of a previous probe.
+        if self.socket.send(&payload).await.is_err() {
+            let _ = self.socket.send(&payload).await;
+        }
+    }
+
+    /// Sends probes of ascending sizes, then one of [`CONTROL_SIZE`]. Returns the sizes of the responses that arrive
+    /// within `pause`, up to that to the largest probe.
+    async fn send_round(&mut self, sizes: &[u16], pause: Duration) -> Vec<u16> {
+        for &size in sizes.iter().chain(&[CONTROL_SIZE]) {
+            self.send(size).await;
+        }
+
+        let (end, mut answered) = (Instant::now() + pause, Vec::new());
         while let Ok(Some(size)) = timeout_at(end, self.responses.recv()).await {
-            largest = largest.max(Some(size));
-            if sizes.len() == 1 || largest >= sizes.last().copied() {
+            answered.push(size);
+            if Some(&size) >= sizes.last() {
                 break;
             }
         }
-        largest
+        answered
     }
 
-    /// Searches the size of the largest packet that arrives without fragmentation. `arrived` is one that does.
-    async fn find_mtu(&mut self, mut arrived: u16) -> Option<u16> {
-        forbid_fragments(&self.socket, self.address.ip()).ok()?;
-        let route = if self.address.is_ipv4() { getsockopt(&self.socket, sockopt::IpMtu).ok() } else { None };
-        let limit = route.and_then(|mtu| u16::try_from(mtu).ok()).map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
-        arrived = arrived.max(self.send_all(&[limit]).await.unwrap_or_default());
+    /// Searches the size of the largest packet that arrives without fragmentation. `arrived` is one that does. `pause`
+    /// is how long a response may take.
+    async fn find_mtu(&mut self, mut arrived: u16, pause: Duration) -> Option<u16> {
+        self.socket.forbid_fragments(self.address.ip()).ok()?;
+        let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
+        arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
 
         // Each round also tries the next size. Only its repeated loss ends the search, so other losses do no harm.
         let (mut upper, mut losses) = (limit, 0);
@@ -272,12 +278,15 @@ impl Path {
             let larger = (1..=SIZES).map(|number| (arrived + number * step).min(limit));
             let mut sizes: Vec<u16> = [arrived + 1].into_iter().chain(larger).collect();
             sizes.dedup();
-            match self.send_all(&sizes).await.filter(|size| *size > arrived) {
+
+            let answered = self.send_round(&sizes, pause).await;
+            match answered.iter().copied().max().filter(|size| *size > arrived) {
                 Some(size) => {
                     upper = sizes.iter().copied().find(|other| *other > size).unwrap_or(limit);
                     (arrived, losses) = (size, 0);
                 }
-                None => losses += 1,
+                // Without any response, the other agent may only be slow.
+                None => losses += usize::from(answered.contains(&CONTROL_SIZE)),
             }
         }
         Some(arrived)

@@ -6,6 +6,8 @@
 
 mod datagram;
 mod hello;
+#[cfg(test)]
+pub(crate) mod lan;
 mod process_list;
 #[cfg(test)]
 pub(crate) mod released;

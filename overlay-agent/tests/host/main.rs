@@ -1,6 +1,7 @@
 //! Tests of the agent in network namespaces, with the real kernel.
 
 mod agent;
+mod gossip;
 mod kernel;
 mod overlay;
 mod ping;

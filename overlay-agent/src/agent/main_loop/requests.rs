@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use agent_protocol::status::Status;
 use agent_protocol::{Check, Request, Response};
 use model::FIREWALL_LAYOUT;
 use tokio::time::Instant;
@@ -70,26 +69,28 @@ impl Agent<'_> {
                 Err(error) => Response::Refused { error: local_problem(error.to_string(), "try it again") },
             },
             Request::Leave {} => return self.leave(pending),
-            Request::Status {} | Request::Examine {} => return self.report(pending),
+            Request::Status {} | Request::Examine {} => return self.examine(pending),
         };
         pending.respond(response);
     }
 
-    /// Responds with the status, from another task: waiting for other hosts here would stop the agent's other work.
-    fn report(&self, pending: PendingRequest) {
-        let (members, local) = (self.cluster.members(), &self.dataplane.local);
-        let mut status: Status = status::collect(members, &self.process.config.name, local, self.problems());
-        status::add_round_trips(&mut status.hosts, &self.paths.round_trips());
-        let plan = (pending.request == Request::Examine {}).then(|| examine::Plan::new(members, local));
+    /// Probes the other hosts for a request of the status, in another task: waiting here would stop all other work.
+    fn examine(&mut self, pending: PendingRequest) {
+        let mut plan = examine::Plan::new(self.cluster.members());
+        if matches!(pending.request, Request::Examine {}) {
+            plan.add_port_tests(self.cluster.members(), &self.dataplane.local);
+        }
+        let results = plan.run(self.probe_sockets.clone());
+        self.process.examinations.spawn(async move { (pending, results.await) });
+    }
 
-        tokio::spawn(async move {
-            let tested = plan.map(|plan| tokio::spawn(plan.run()));
-            status::measure_round_trips(&mut status.hosts).await;
-            if let Some(tested) = tested {
-                tested.await.into_iter().for_each(|results| results.add_to(&mut status));
-            }
-            pending.respond(Response::Status(status));
-        });
+    /// Responds with the status as it is after the probes.
+    pub(super) fn report(&self, pending: PendingRequest, results: examine::Results) {
+        let members = self.cluster.members();
+        let mut status = status::collect(members, &self.process.config.name, &self.dataplane.local, self.problems());
+        status::add_round_trips(&mut status.hosts, &self.paths.round_trips());
+        results.add_to(&mut status, members);
+        pending.respond(Response::Status(status));
     }
 
     /// Leaves the cluster, and responds when the other hosts know it.

@@ -6,10 +6,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::SECOND;
-use super::lab::{KEY, Lab, Recorded};
+use super::lab::{KEY, Lab};
+use crate::transport::lan::Recorded;
 
 async fn three_hosts() -> Lab {
     let mut lab = Lab::new(3).await;
+    lab.lan.record();
     for host in 0..3 {
         lab.create(host, 7, 0..3).await;
     }
@@ -65,9 +67,7 @@ async fn datagrams_that_were_recorded_before_a_restart_change_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn truncated_extended_and_random_datagrams_change_nothing() {
-    let seed = rand::random();
-    eprintln!("seed {seed}");
-    let mut rng = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(0);
     let mut lab = three_hosts().await;
     let mut changed = vec![];
     for (datagram, from, to) in lab.lan.recorded() {

@@ -44,7 +44,7 @@ impl Lab {
             match self.agent(host).admit(check, start.elapsed()).await {
                 Admission::Accepted(subnets) => return Ok(subnets.unwrap_or_default()),
                 Admission::Refused(problem) => return Err(problem.msg),
-                Admission::Pending => self.run(Duration::from_millis(20)).await,
+                Admission::Pending => drop(self.run(Duration::from_millis(20)).await),
             }
         }
     }
@@ -107,13 +107,25 @@ async fn a_host_gets_the_part_that_its_address_selects_after_a_second_and_then_a
 
 #[tokio::test(start_paused = true)]
 async fn hosts_whose_addresses_end_alike_get_different_parts() {
+    claim_with_addresses_that_end_alike(5).await;
+}
+
+mod scale {
+    #[tokio::test(start_paused = true)]
+    async fn many_hosts_whose_addresses_end_alike_get_different_parts() {
+        super::claim_with_addresses_that_end_alike(25).await;
+    }
+}
+
+async fn claim_with_addresses_that_end_alike(hosts: u16) {
+    let count = usize::from(hosts);
     for seeds in [1, 2] {
-        let mut lab = Lab::with_addresses(25, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
+        let mut lab = Lab::with_addresses(hosts, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
         lab.run(SECOND * seeds).await;
         // All at the same time.
-        let checks: Vec<_> = (0..25).map(|host| question(&lab, host)).collect();
+        let checks: Vec<_> = (0..count).map(|host| question(&lab, host)).collect();
         let start = tokio::time::Instant::now();
-        let mut open: BTreeSet<usize> = (0..25).collect();
+        let mut open: BTreeSet<usize> = (0..count).collect();
         while !open.is_empty() {
             for host in open.clone() {
                 if matches!(lab.agent(host).admit(&checks[host], start.elapsed()).await, Admission::Accepted(_)) {
@@ -123,7 +135,7 @@ async fn hosts_whose_addresses_end_alike_get_different_parts() {
             lab.run(Duration::from_millis(20)).await;
             assert!(start.elapsed() < SECOND * 4, "{open:?} have no part");
         }
-        assert_eq!(lab.distinct_parts(0..25).await.len(), 25);
+        assert_eq!(lab.distinct_parts(0..count).await.len(), count);
     }
 }
 

@@ -52,18 +52,21 @@ async fn create_everywhere(lab: &mut Lab, numbers: std::ops::Range<u16>) {
         create(lab, host, numbers.clone()).await;
     }
     while lab.difference().is_some() {
-        lab.run(SECOND).await;
-        lab.lan.recorded();
+        write_names(lab, SECOND).await;
     }
 }
 
-/// Writes the changed names for the resolver of the first host, as its agent does. Returns how long that took.
-fn write_names(lab: &mut Lab) -> Duration {
-    let (changes, local) = (lab.agent(0).take_changes(), lab.hosts[0].local.clone());
+/// Lets time pass, and writes the changed names for the resolver of the first host, as its agent does. Returns how long
+/// the writing took.
+async fn write_names(lab: &mut Lab, time: Duration) -> Duration {
+    let (all_changes, local) = (lab.run(time).await.remove(&0).unwrap(), lab.hosts[0].local.clone());
+    let (files, round_trips) = (&dns::Directory::unlocked(), &Default::default());
     let (remote, start) = (lab.agent(0).remote(), Instant::now());
-    match changes {
-        Changes::Endpoints(changes) => names::change_remote(&local, &changes, remote, &Default::default()).unwrap(),
-        Changes::All => names::write_remote(&local, remote, &Default::default(), |_| false).unwrap(),
+    for changes in all_changes {
+        match changes {
+            Changes::Endpoints(changes) => names::change_remote(files, &local, &changes, remote, round_trips).unwrap(),
+            Changes::All => names::write_remote(files, &local, remote, round_trips, |_| false).unwrap(),
+        }
     }
     start.elapsed()
 }
@@ -75,16 +78,9 @@ async fn run(lab: &mut Lab, changes: u16) -> Duration {
         if change < changes {
             create(lab, change % HOSTS, [CONTAINERS + change]).await;
         }
-        // The agents run every 20 ms.
-        if change % 2 == 1 {
-            lab.run(PAUSE * 2).await;
-            lab.lan.recorded();
-            names_time += write_names(lab);
-        }
+        names_time += write_names(lab, PAUSE).await;
     }
-    lab.run(SECOND).await;
-    lab.lan.recorded();
-    names_time + write_names(lab)
+    names_time + write_names(lab, SECOND).await
 }
 
 #[test]
@@ -101,7 +97,6 @@ async fn measure() {
     // long.
     create_everywhere(&mut lab, 0..1).await;
     create_everywhere(&mut lab, 1..CONTAINERS).await;
-    write_names(&mut lab);
     let start = used(&lab);
     run(&mut lab, 0).await;
     let idle = used(&lab);

@@ -1,109 +1,22 @@
-//! Runs many agents in one process, connected by a network in memory. tokio's clock is paused, so waiting takes no
-//! time.
+//! Runs the [`Cluster`] of many agents in one process, without their main loops and kernels, which `agent/simulation`
+//! adds. tokio's clock is paused, so waiting takes no time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use model::Mac;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::cluster::{Cluster, PersistentState};
+use crate::cluster::{Changes, Cluster, PersistentState};
 use crate::config::Config;
-use crate::host::is_tunnel_address;
 use crate::networks::{Definition, Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
-use crate::transport::Datagrams;
+use crate::transport::lan::Lan;
 
 pub(super) const KEY: &str = "key = 'AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8='";
-
-type Datagram = (Vec<u8>, SocketAddr);
-
-/// A network in memory.
-#[derive(Clone, Default)]
-pub(super) struct Lan(Arc<Mutex<LanState>>);
-
-#[derive(Default)]
-struct LanState {
-    interfaces: HashMap<SocketAddr, mpsc::UnboundedSender<Datagram>>,
-    cut: HashSet<(SocketAddr, SocketAddr)>,
-    /// All datagrams with sender and receiver, as an attacker can record them.
-    recorded: Vec<Recorded>,
-}
-
-/// A datagram with its sender and its receiver.
-pub(super) type Recorded = (Vec<u8>, SocketAddr, SocketAddr);
-
-pub(super) struct Interface {
-    lan: Lan,
-    address: SocketAddr,
-    /// `None`: the host has no tunnels, so it reaches no tunnel address.
-    tunnel: Option<SocketAddr>,
-    inbox: tokio::sync::Mutex<mpsc::UnboundedReceiver<Datagram>>,
-}
-
-impl Lan {
-    pub(super) fn interface(&self, address: SocketAddr) -> Interface {
-        self.interface_with_tunnel(address, None)
-    }
-
-    /// The interface of a host with WireGuard. Behind NAT, `address` is that of the router.
-    pub(super) fn interface_with_tunnel(&self, address: SocketAddr, tunnel: Option<SocketAddr>) -> Interface {
-        let (sender, inbox) = mpsc::unbounded_channel();
-        for address in tunnel.into_iter().chain([address]) {
-            self.0.lock().unwrap().interfaces.insert(address, sender.clone());
-        }
-        Interface { lan: self.clone(), address, tunnel, inbox: inbox.into() }
-    }
-
-    /// Returns all datagrams that were sent since the last call.
-    pub(super) fn recorded(&self) -> Vec<Recorded> {
-        std::mem::take(&mut self.0.lock().unwrap().recorded)
-    }
-
-    /// Sends a datagram under the address of another host.
-    pub(super) fn inject(&self, (datagram, from, to): Recorded) {
-        self.0.lock().unwrap().interfaces[&to].send((datagram, from)).unwrap();
-    }
-
-    /// Cuts or repairs the path between two hosts.
-    pub(super) fn cut(&self, one: SocketAddr, other: SocketAddr, cut: bool) {
-        let mut lan = self.0.lock().unwrap();
-        for path in [(one, other), (other, one)] {
-            if cut {
-                lan.cut.insert(path)
-            } else {
-                lan.cut.remove(&path)
-            };
-        }
-    }
-}
-
-#[async_trait]
-impl Datagrams for Interface {
-    async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        let mut lan = self.lan.0.lock().unwrap();
-        let from = if is_tunnel_address(to.ip()) { self.tunnel } else { Some(self.address) };
-        let from = from.ok_or(io::ErrorKind::NetworkUnreachable)?;
-        lan.recorded.push((datagram.to_vec(), from, to));
-        if let Some(interface) = lan.interfaces.get(&to).filter(|_| !lan.cut.contains(&(self.address, to))) {
-            let _ = interface.send((datagram.to_vec(), from));
-        }
-        Ok(())
-    }
-
-    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let (datagram, from) = self.inbox.lock().await.recv().await.ok_or(io::ErrorKind::NotConnected)?;
-        // Like a socket, it truncates datagrams that do not fit.
-        let size = datagram.len().min(buffer.len());
-        buffer[..size].copy_from_slice(&datagram[..size]);
-        Ok((size, from))
-    }
-}
 
 /// A host with its containers and its agent. The containers stay when the agent is stopped.
 pub(super) struct Host {
@@ -129,7 +42,7 @@ impl Lab {
     /// Starts agents on hosts with other addresses.
     pub(super) async fn with_addresses(hosts: u16, address: fn(u16) -> SocketAddr) -> Self {
         let host = |number| Host { address: address(number), local: BTreeMap::new(), agent: None, state: new_state() };
-        let mut lab = Self { lan: Lan::default(), hosts: (0..hosts).map(host).collect() };
+        let mut lab = Self { lan: Lan::new(0), hosts: (0..hosts).map(host).collect() };
         for number in 0..lab.hosts.len() {
             lab.start(number, KEY).await;
         }
@@ -192,34 +105,50 @@ impl Lab {
         }
     }
 
-    /// Runs all agents for this time.
-    pub(super) async fn run(&mut self, time: Duration) {
-        const STEP: Duration = Duration::from_millis(20);
-        for _ in 0..time.as_millis().div_ceil(STEP.as_millis()) {
-            tokio::time::sleep(STEP).await;
-            for agent in self.hosts.iter_mut().filter_map(|host| host.agent.as_mut()) {
-                agent.update().await;
-            }
+    /// Runs all agents for this time. Returns what [`Cluster::changed`] has returned, by host.
+    pub(super) async fn run(&mut self, time: Duration) -> BTreeMap<usize, Vec<Changes>> {
+        let end = Instant::now() + time;
+        let mut tasks = JoinSet::new();
+        for (number, host) in self.hosts.iter_mut().enumerate() {
+            let Some(mut agent) = host.agent.take() else { continue };
+            tasks.spawn(async move {
+                let mut changes = Vec::new();
+                while let Ok(changed) = timeout_at(end, agent.changed()).await {
+                    changes.push(changed);
+                }
+                (number, agent, changes)
+            });
         }
+        sleep_until(end).await;
+
+        let mut all = BTreeMap::new();
+        for (number, agent, changes) in tasks.join_all().await {
+            self.hosts[number].agent = Some(agent);
+            all.insert(number, changes);
+        }
+        all
     }
 
     /// Runs all agents until each knows exactly the endpoints of the others. Returns how long that took.
     pub(super) async fn settle(&mut self, limit: Duration) -> Duration {
-        let start = tokio::time::Instant::now();
-        while let Some(difference) = self.difference() {
-            assert!(start.elapsed() < limit, "after {limit:?}: {difference}");
-            self.run(Duration::from_millis(20)).await;
+        let start = Instant::now();
+        while self.first_wrong_host().is_some() {
+            assert!(start.elapsed() < limit, "after {limit:?}: {}", self.difference().unwrap());
+            self.run(Duration::from_millis(50)).await;
         }
         start.elapsed()
     }
 
     /// Describes the first agent that does not know exactly the endpoints of the others.
     pub(super) fn difference(&self) -> Option<String> {
-        self.hosts.iter().enumerate().find_map(|(number, host)| {
-            let agent = host.agent.as_ref()?;
-            let expected = self.expected(number);
-            (*agent.remote() != expected)
-                .then(|| format!("host{number}: {:#?}\ninstead of {expected:#?}", agent.remote()))
+        let number = self.first_wrong_host()?;
+        let remote = self.hosts[number].agent.as_ref()?.remote();
+        Some(format!("host{number}: {remote:#?}\ninstead of {:#?}", self.expected(number)))
+    }
+
+    fn first_wrong_host(&self) -> Option<usize> {
+        (0..self.hosts.len()).find(|number| {
+            self.hosts[*number].agent.as_ref().is_some_and(|agent| *agent.remote() != self.expected(*number))
         })
     }
 

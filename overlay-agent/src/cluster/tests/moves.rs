@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::SECOND;
 use super::lab::{KEY, Lab, ip, mac};
 use crate::networks::RemoteEndpoint;
+use crate::transport::lan::Conditions;
 
 /// The host on which an agent looks for the endpoint 0 of host 0.
 fn found_by(lab: &mut Lab, host: usize) -> Option<String> {
@@ -63,6 +64,24 @@ async fn a_container_that_has_moved_is_found_on_its_new_host() {
     lab.run(SECOND).await;
     assert_eq!(lab.difference(), None);
     assert_eq!(lab.agent(0).problems(), []);
+}
+
+/// With a delay, the hosts are known before their endpoints.
+#[tokio::test(start_paused = true)]
+async fn a_container_that_has_moved_stays_on_its_new_host_when_the_agent_there_is_restarted() {
+    let mut lab = Lab::new(3).await;
+    lab.lan.set_conditions(Conditions { delay: Duration::from_millis(30), ..Conditions::default() });
+    lab.create(0, 7, [1]).await;
+    for host in [2, 1] {
+        lab.add_endpoint(host, 7, mac(7, 0, 0), ip(0, 0));
+        lab.publish(host).await;
+        lab.run(SECOND * 3).await;
+    }
+    assert_eq!(found_by(&mut lab, 0).as_deref(), Some("192.0.2.2"));
+
+    lab.start(1, KEY).await;
+    lab.run(SECOND * 3).await;
+    assert_eq!(found_by(&mut lab, 0).as_deref(), Some("192.0.2.2"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,99 @@
+//! Everything by which the agent reaches its host and the network, except its own files and its Unix socket.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dns::Directory;
+use model::KernelError;
+use tokio::sync::Notify;
+
+use super::dataplane::Dataplane;
+use crate::clock::STALE_TIME;
+use crate::cluster::{Cluster, PersistentState};
+use crate::config::Config;
+use crate::encryption::Encryption;
+use crate::host::{HostId, OwnAddresses};
+use crate::ingress::Ingress;
+use crate::kernel::{self, OverlayTables};
+use crate::notifications::Notifications;
+use crate::probe::sockets::{KernelSockets, ProbeSockets};
+use crate::{names, own_address};
+
+/// The host on which an agent runs: a real one, or one of the simulation.
+#[async_trait(?Send)]
+pub(super) trait Machine {
+    /// See [`own_address::find`].
+    async fn find_address(&self, config: &Config) -> anyhow::Result<IpAddr>;
+    /// See [`own_address::find_changed`].
+    fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
+    /// See [`own_address::has`].
+    fn has_address(&self, address: IpAddr) -> bool;
+    /// See [`Encryption::open`].
+    fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption;
+    /// See [`Cluster::start`].
+    async fn start_cluster(
+        &self,
+        config: &Config,
+        own: OwnAddresses,
+        state: PersistentState,
+    ) -> anyhow::Result<Cluster>;
+    /// Opens the tables, the names and the ingress rules. `drained_path` is the file of the drained containers.
+    fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
+    /// See [`kernel::watch_overlays`].
+    fn watch_overlays(&self) -> io::Result<Notifications>;
+    /// See [`names::watch_files`].
+    fn watch_names(&self) -> Arc<Notify>;
+    /// The sockets for pings and port tests.
+    fn probe_sockets(&self) -> Arc<dyn ProbeSockets>;
+}
+
+/// The host of this process.
+pub(super) struct RealMachine;
+
+#[async_trait(?Send)]
+impl Machine for RealMachine {
+    async fn find_address(&self, config: &Config) -> anyhow::Result<IpAddr> {
+        own_address::find(config).await
+    }
+
+    fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
+        own_address::find_changed(config, current, seeds)
+    }
+
+    fn has_address(&self, address: IpAddr) -> bool {
+        own_address::has(address)
+    }
+
+    fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption {
+        Encryption::open(config, id, outside, is_behind_nat)
+    }
+
+    async fn start_cluster(
+        &self,
+        config: &Config,
+        own: OwnAddresses,
+        state: PersistentState,
+    ) -> anyhow::Result<Cluster> {
+        Cluster::start(config, own, state).await
+    }
+
+    fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError> {
+        let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open(drained_path)?);
+        Ok(Dataplane::new(kernel, Box::new(Directory::unlocked()), Box::new(ingress)))
+    }
+
+    fn watch_overlays(&self) -> io::Result<Notifications> {
+        kernel::watch_overlays()
+    }
+
+    fn watch_names(&self) -> Arc<Notify> {
+        names::watch_files()
+    }
+
+    fn probe_sockets(&self) -> Arc<dyn ProbeSockets> {
+        Arc::new(KernelSockets)
+    }
+}

@@ -1,0 +1,364 @@
+//! The kernel of a simulated host: its overlays, their entries, and the notifications of changes.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+
+use agent_protocol::VXLAN_PORT;
+use async_trait::async_trait;
+use ipnet::IpNet;
+use linux::neighbour::{self, BROADCAST, Entry, ListedEntry};
+use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, Vxlan, network_group};
+use nix::libc::{
+    AF_BRIDGE, AF_INET, NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RTM_DELLINK, RTM_DELNEIGH, RTM_NEWLINK,
+    RTM_NEWNEIGH,
+};
+use tokio::sync::mpsc;
+
+use super::address;
+use crate::kernel::{Change, HostTables, Key, overlay_notifications};
+use crate::networks::Vni;
+use crate::notifications::{NotificationSocket, Notifications};
+use crate::transport::lan::Inbox;
+
+/// The kernel of a host. Its clones are the same one.
+#[derive(Debug, Clone)]
+pub(in crate::agent) struct Kernel(Arc<Mutex<KernelState>>);
+
+/// What a kernel has.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct KernelState {
+    host: usize,
+    pub(super) is_on: bool,
+    /// A second address of the host for its tunnels. Set it before the first network.
+    pub(in crate::agent) second_address: Option<IpAddr>,
+    /// Whether a firewall drops the packets to the VXLAN port.
+    pub(in crate::agent) drops_vxlan: bool,
+    /// The size of the largest packets that a switch passes to and from this host, if that is less than its MTU.
+    pub(in crate::agent) path_mtu: Option<usize>,
+    /// The raw UDP sockets.
+    pub(super) listeners: Vec<Weak<Inbox>>,
+    overlays: BTreeMap<Vni, Overlay>,
+    last_index: u32,
+    firewall_generation: u32,
+    notifications: Option<mpsc::UnboundedSender<Vec<u8>>>,
+}
+
+#[derive(Debug)]
+struct Overlay {
+    bridge: Link,
+    device: Link,
+    /// The links to the containers, by their addresses.
+    ports: BTreeMap<IpAddr, Link>,
+    entries: HashMap<Key, ListedEntry>,
+    /// The hosts from which the firewall accepts VXLAN packets.
+    senders: HashSet<IpAddr>,
+}
+
+/// What a host has about the other hosts of a network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::agent) struct RemoteTables {
+    /// The forwarding and neighbour entries.
+    pub(in crate::agent) entries: HashSet<Entry>,
+    /// The hosts from which the firewall accepts VXLAN packets.
+    pub(in crate::agent) senders: HashSet<IpAddr>,
+    /// The containers that the DNS server knows: their hosts, ids and addresses.
+    pub(in crate::agent) names: HashSet<(IpAddr, String, IpAddr)>,
+}
+
+pub(in crate::agent) fn network_name(vni: Vni) -> String {
+    format!("network{vni}")
+}
+
+/// The subnet of a network: 10.VNI.0.0/16.
+pub(in crate::agent) fn subnet(vni: Vni) -> IpNet {
+    IpNet::new(gateway(vni, 0), 16).unwrap().trunc()
+}
+
+/// The address of a container in the host subnet that the address of its host selects.
+pub(in crate::agent) fn container_address(vni: Vni, host: usize, number: u8) -> IpAddr {
+    IpAddr::from([10, u8::try_from(vni).unwrap(), u8::try_from(host + 1).unwrap(), number + 2])
+}
+
+fn gateway(vni: Vni, host: usize) -> IpAddr {
+    IpAddr::from([10, u8::try_from(vni).unwrap(), u8::try_from(host + 1).unwrap(), 1])
+}
+
+fn octets(ip: IpAddr) -> [u8; 4] {
+    let IpAddr::V4(ip) = ip else { panic!("{ip} is no IPv4 address") };
+    ip.octets()
+}
+
+fn mac_of(ip: IpAddr) -> Mac {
+    let [a, b, c, d] = octets(ip);
+    Mac([2, 0x42, a, b, c, d])
+}
+
+fn container_id(ip: IpAddr) -> String {
+    format!("{:08x}", u32::from_be_bytes(octets(ip)))
+}
+
+impl Kernel {
+    pub(super) fn new(host: usize) -> Self {
+        Self(Arc::new(Mutex::new(KernelState { host, ..KernelState::default() })))
+    }
+
+    pub(in crate::agent) fn state(&self) -> MutexGuard<'_, KernelState> {
+        self.0.lock().unwrap()
+    }
+
+    pub(super) fn switch_off(&self) {
+        let mut state = self.state();
+        *state = KernelState { host: state.host, ..KernelState::default() };
+    }
+
+    /// Subscribes to the notifications. The previous subscription ends.
+    pub(super) fn watch(&self) -> Notifications {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.state().notifications = Some(sender);
+        overlay_notifications(receiver)
+    }
+
+    /// The networks of this host.
+    pub(in crate::agent) fn networks(&self) -> BTreeSet<Vni> {
+        self.state().overlays.keys().copied().collect()
+    }
+
+    /// The addresses of this host's containers in a network.
+    pub(in crate::agent) fn containers(&self, vni: Vni) -> Vec<IpAddr> {
+        self.state().overlays.get(&vni).into_iter().flat_map(|overlay| overlay.ports.keys().copied()).collect()
+    }
+
+    /// Connects a container as ADD does, unless it exists or the host is switched off.
+    pub(in crate::agent) fn connect(&self, vni: Vni, ip: IpAddr) {
+        let mut state = self.state();
+        if !state.is_on || state.overlays.get(&vni).is_some_and(|overlay| overlay.ports.contains_key(&ip)) {
+            return;
+        }
+        if !state.overlays.contains_key(&vni) {
+            state.create_overlay(vni);
+        }
+
+        let (name, bridge, mac) = (network_name(vni), state.overlays[&vni].bridge.index, mac_of(ip));
+        let alias = Owner::new(&name, container_id(ip), "eth0").alias(&[IpNet::new(ip, 16).unwrap()]);
+        let port = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
+        state.apply(Change::SetLocal(port.index, Entry::Port { mac }), Some(vni));
+        state.apply(Change::SetLocal(bridge, Entry::Neighbour { ip, mac }), Some(vni));
+        state.overlays.get_mut(&vni).unwrap().ports.insert(ip, port);
+    }
+
+    /// Disconnects a container as DEL does. The last one takes the links of the network with it.
+    pub(in crate::agent) fn disconnect(&self, vni: Vni, ip: IpAddr) {
+        let mut state = self.state();
+        let overlay = state.overlays.get_mut(&vni).unwrap();
+        let (port, bridge, mac) = (overlay.ports.remove(&ip).unwrap(), overlay.bridge.index, mac_of(ip));
+        let is_last = overlay.ports.is_empty();
+
+        state.apply(Change::Delete(bridge, Entry::Neighbour { ip, mac }), Some(vni));
+        state.apply(Change::Delete(port.index, Entry::Port { mac }), Some(vni));
+        if is_last {
+            state.overlays.remove(&vni);
+        }
+        state.notify(message(RTM_DELLINK, &[]));
+    }
+
+    /// Deletes the entries for other hosts, as another program may. The agent gets no notification of that.
+    pub(in crate::agent) fn flush_entries(&self) {
+        for overlay in self.state().overlays.values_mut() {
+            overlay.entries.retain(|_, listed| !listed.is_external());
+        }
+    }
+
+    /// Creates the firewall rules again without hosts, as `cnm repair` does after another program has deleted them.
+    pub(in crate::agent) fn reset_firewall(&self) {
+        let mut state = self.state();
+        state.overlays.values_mut().for_each(|overlay| overlay.senders.clear());
+        state.firewall_generation += 1;
+    }
+
+    /// The entries and the senders of a network.
+    pub(super) fn remote_tables(&self, vni: Vni) -> RemoteTables {
+        let overlay = &self.state().overlays[&vni];
+        let entries = overlay.entries.values().filter(|listed| listed.is_external()).map(|listed| listed.entry);
+        RemoteTables { entries: entries.collect(), senders: overlay.senders.clone(), names: HashSet::new() }
+    }
+
+    /// Adds what the other hosts of a network need about this one.
+    pub(super) fn add_own_endpoints(&self, vni: Vni, tables: &mut RemoteTables) {
+        let state = self.state();
+        let (Some(overlay), vtep) = (state.overlays.get(&vni), state.vtep()) else { return };
+        tables.senders.insert(vtep);
+        tables.entries.insert(Entry::Tunnel { mac: BROADCAST, vtep });
+        tables.names.extend(overlay.ports.keys().map(|ip| (vtep, container_id(*ip), *ip)));
+        for ip in overlay.ports.keys().copied().chain([gateway(vni, state.host)]) {
+            let mac = mac_of(ip);
+            tables.entries.extend([Entry::Tunnel { mac, vtep }, Entry::Port { mac }, Entry::Neighbour { ip, mac }]);
+        }
+    }
+}
+
+impl KernelState {
+    /// The tunnel address of this host.
+    pub(super) fn vtep(&self) -> IpAddr {
+        self.second_address.unwrap_or_else(|| address(self.host))
+    }
+
+    /// The network of a bridge, or of one of its ports.
+    pub(super) fn network_of(&self, link: u32) -> Option<Vni> {
+        let has_link = |overlay: &Overlay| overlay.links().any(|other| other.index == link);
+        self.overlays.iter().find(|(_, overlay)| has_link(overlay)).map(|(vni, _)| *vni)
+    }
+
+    /// Whether this host can send packets to the gateway of another host in a network, and accepts those from it.
+    pub(super) fn exchanges_with(&self, vni: Vni, host: usize, vtep: IpAddr) -> bool {
+        let tunnel = Entry::Tunnel { mac: mac_of(gateway(vni, host)), vtep };
+        let Some(overlay) = self.overlays.get(&vni).filter(|_| !self.drops_vxlan) else { return false };
+        overlay.senders.contains(&vtep)
+            && overlay.entries.get(&tunnel.into()).is_some_and(|listed| listed.entry == tunnel)
+    }
+
+    fn create_overlay(&mut self, vni: Vni) {
+        let (alias, local) = (Owner::network_alias(&network_name(vni)), self.vtep());
+        let bridge = self.new_link(LinkKind::Bridge { vlan_filtering: false }, alias.clone());
+        let bridge = Link { mac: Some(mac_of(gateway(vni, self.host))), ..bridge };
+
+        let vxlan = Vxlan { vni, port: VXLAN_PORT, local, group: None, underlay: 0, learning: false };
+        let port = Some(PortFlags { flood: Flood::Multicast, ..PortFlags::default() });
+        let device = Link { master: bridge.index, port, ..self.new_link(LinkKind::Vxlan(vxlan), alias) };
+
+        let (ports, entries, senders) = Default::default();
+        self.overlays.insert(vni, Overlay { bridge, device, ports, entries, senders });
+        self.firewall_generation += 1;
+    }
+
+    fn new_link(&mut self, kind: LinkKind, alias: String) -> Link {
+        self.last_index += 1;
+        self.notify(message(RTM_NEWLINK, &[]));
+        Link { index: self.last_index, kind, alias, mtu: 1450, up: true, ..Link::default() }
+    }
+
+    /// Changes an entry of a network. `None`: its link does not exist.
+    fn apply(&mut self, change: Change, vni: Option<Vni>) {
+        let Some(overlay) = vni.and_then(|vni| self.overlays.get_mut(&vni)) else { return };
+        let (kind, listed) = match change {
+            Change::SetRemote(link, entry) | Change::SetLocal(link, entry) => {
+                let created = entry_message(RTM_NEWNEIGH, link, entry, matches!(change, Change::SetRemote(..)));
+                let (_, listed) = neighbour::parse_notification(&netlink::messages(&created).next().unwrap()).unwrap();
+                overlay.entries.insert(entry.into(), listed);
+                (RTM_NEWNEIGH, listed)
+            }
+            Change::Delete(link, entry) => {
+                let Some(&listed) = overlay.entries.get(&entry.into()).filter(|old| old.link == link) else { return };
+                overlay.entries.remove(&entry.into());
+                (RTM_DELNEIGH, listed)
+            }
+        };
+        // The filter of the agent's socket drops the other notifications.
+        if !listed.is_external() {
+            self.notify(entry_message(kind, listed.link, listed.entry, false));
+        }
+    }
+
+    fn notify(&self, datagram: Vec<u8>) {
+        // Ignore errors: the agent does not run.
+        let _ = self.notifications.as_ref().map(|agent| agent.send(datagram));
+    }
+}
+
+impl Overlay {
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        [&self.device, &self.bridge].into_iter().chain(self.ports.values())
+    }
+}
+
+/// A netlink message.
+fn message(kind: u16, payload: &[u8]) -> Vec<u8> {
+    [&(16 + payload.len() as u32).to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], payload].concat()
+}
+
+/// The notification about a static entry.
+fn entry_message(kind: u16, link: u32, entry: Entry, is_external: bool) -> Vec<u8> {
+    const NTF_EXT_LEARNED: u8 = 0x10;
+    let (family, state, mac, ip) = match entry {
+        Entry::Tunnel { mac, vtep } => (AF_BRIDGE, NUD_NOARP, mac, Some(vtep)),
+        Entry::Port { mac } => (AF_BRIDGE, NUD_NOARP, mac, None),
+        Entry::Neighbour { ip, mac } => (AF_INET, if is_external { NUD_NOARP } else { NUD_PERMANENT }, mac, Some(ip)),
+    };
+    let flags = if is_external { NTF_EXT_LEARNED } else { 0 };
+
+    let mut payload = [&[family as u8, 0, 0, 0][..], &link.to_ne_bytes(), &state.to_ne_bytes(), &[flags, 0]].concat();
+    payload.extend([&10_u16.to_ne_bytes()[..], &NDA_LLADDR.to_ne_bytes(), &mac.0, &[0, 0]].concat());
+    if let Some(ip) = ip {
+        payload.extend([&8_u16.to_ne_bytes()[..], &NDA_DST.to_ne_bytes(), &octets(ip)].concat());
+    }
+    message(kind, &payload)
+}
+
+impl HostTables for Kernel {
+    fn links(&mut self) -> Result<Vec<Link>, KernelError> {
+        Ok(self.state().overlays.values().flat_map(Overlay::links).cloned().collect())
+    }
+
+    fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {
+        let state @ KernelState { host, overlays, .. } = &*self.state();
+        let gateways = overlays.iter().map(|(vni, overlay)| (overlay.bridge.index, gateway(*vni, *host)));
+        let all = gateways.chain([(u32::MAX, state.vtep())]);
+        Ok(all.map(|(link, ip)| (link, IpNet::new(ip, 16).unwrap())).collect())
+    }
+
+    fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError> {
+        Ok(self.state().overlays.values().flat_map(|overlay| overlay.entries.values().copied()).collect())
+    }
+
+    fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError> {
+        let mut state = self.state();
+        for &change in changes {
+            let (Change::SetRemote(link, _) | Change::SetLocal(link, _) | Change::Delete(link, _)) = change;
+            let vni = state.network_of(link);
+            state.apply(change, vni);
+        }
+        Ok(Vec::new())
+    }
+
+    fn set_tunnel_address(&mut self, _: u32, address: IpAddr) -> Result<(), KernelError> {
+        panic!("a simulated host keeps its address, but a tunnel gets {address}")
+    }
+
+    fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError> {
+        Ok(Vec::new())
+    }
+
+    fn firewall_generation(&mut self) -> Option<u32> {
+        Some(self.state().firewall_generation)
+    }
+
+    fn set_senders(&mut self, _: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError> {
+        if let Some(overlay) = self.state().overlays.get_mut(&vxlan.vni) {
+            overlay.senders = hosts.iter().copied().collect();
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl NotificationSocket for mpsc::UnboundedReceiver<Vec<u8>> {
+    async fn receive(&mut self) -> io::Result<Vec<u8>> {
+        Ok(self.recv().await.ok_or(io::ErrorKind::NotConnected)?)
+    }
+}
+
+impl RemoteTables {
+    /// Describes one thing that is missing or stale.
+    pub(super) fn difference(&self, expected: &Self) -> Option<String> {
+        fn compare<T: Debug + Eq + Hash>(what: &str, actual: &HashSet<T>, expected: &HashSet<T>) -> Option<String> {
+            let missing = expected.difference(actual).next().map(|item| format!("missing {what} {item:?}"));
+            missing.or_else(|| actual.difference(expected).next().map(|item| format!("stale {what} {item:?}")))
+        }
+        compare("entry", &self.entries, &expected.entries)
+            .or_else(|| compare("sender", &self.senders, &expected.senders))
+            .or_else(|| compare("name", &self.names, &expected.names))
+    }
+}

@@ -1,0 +1,239 @@
+//! Runs whole agents in one thread and in virtual time, on hosts whose kernels and network are in memory.
+//!
+//! Only [`Machine`](super::machine::Machine) is replaced: the agents have their real main loops, timers, gossip,
+//! probes and state files. A test changes the kernels as ADD and DEL do, sends the requests of `cnm`, and looks at the
+//! tables. The hosts have IPv4, and neither WireGuard nor ingress rules.
+
+mod kernel;
+mod machine;
+mod names;
+mod sockets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_protocol::status::Status;
+use agent_protocol::{Request, Response};
+use tempfile::TempDir;
+use tokio::runtime::Builder;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::process::Process;
+use super::run_process;
+use crate::networks::Vni;
+use crate::signals::{Signal, Signals};
+use crate::socket::Client;
+use crate::transport::lan::Lan;
+pub(super) use kernel::{Kernel, RemoteTables, container_address, network_name, subnet};
+use machine::SimulatedMachine;
+use names::Names;
+
+const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+
+/// Runs a test with hosts whose agents have just been started. `seed` selects the accidents of the network.
+pub(super) fn simulate(seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    LocalSet::new().block_on(&runtime, async {
+        let mut simulation = Simulation::new(seed, hosts);
+        for host in 0..hosts {
+            simulation.start(host).await;
+        }
+        test(&mut simulation).await;
+    });
+}
+
+/// The address of the host with a number.
+pub(super) fn address(host: usize) -> IpAddr {
+    IpAddr::from([192, 0, 2, u8::try_from(host + 1).unwrap()])
+}
+
+/// All hosts, numbered from 0.
+pub(super) struct Simulation {
+    pub(super) lan: Lan,
+    pub(super) kernels: Arc<[Kernel]>,
+    /// The seeds of the agents that are started or reloaded from now on. At first, hosts 0 and 1.
+    pub(super) seeds: Vec<IpAddr>,
+    names: Vec<Names>,
+    agents: BTreeMap<usize, RunningAgent>,
+    directory: TempDir,
+    /// How many agents were started.
+    starts: usize,
+}
+
+/// The process of an agent.
+struct RunningAgent {
+    task: JoinHandle<()>,
+    client: Client,
+    signals: mpsc::UnboundedSender<Signal>,
+    /// Stops the main loop until a time.
+    stalls: mpsc::UnboundedSender<Instant>,
+}
+
+impl Simulation {
+    fn new(seed: u64, hosts: usize) -> Self {
+        Self {
+            lan: Lan::new(seed),
+            kernels: (0..hosts).map(Kernel::new).collect(),
+            seeds: (0..hosts.min(2)).map(address).collect(),
+            names: (0..hosts).map(|_| Names::default()).collect(),
+            agents: BTreeMap::new(),
+            // The agents sync their files, which takes milliseconds on a disk.
+            directory: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap(),
+            starts: 0,
+        }
+    }
+
+    /// The directory in which the agent of a host saves its state.
+    pub(super) fn state_directory(&self, host: usize) -> PathBuf {
+        self.directory.path().join(format!("host{host}"))
+    }
+
+    fn write_config(&self, host: usize) -> PathBuf {
+        let path = self.state_directory(host).with_extension("toml");
+        let seeds: Vec<String> = self.seeds.iter().map(ToString::to_string).collect();
+        fs::write(&path, format!("key = '{KEY}'\nname = 'host{host}'\nseeds = {seeds:?}")).unwrap();
+        path
+    }
+
+    /// Starts the agent of a host. One that runs is killed, and a host that is switched off is switched on.
+    pub(super) async fn start(&mut self, host: usize) {
+        self.kill(host).await;
+        self.kernels[host].state().is_on = true;
+
+        let (lan, kernels, names) = (self.lan.clone(), self.kernels.clone(), self.names[host].clone());
+        let machine = Box::new(SimulatedMachine { host, lan, kernels, names });
+        // A child process of another test may hold the lock of the previous socket until it executes its binary.
+        self.starts += 1;
+        let socket = self.directory.path().join(format!("{}.sock", self.starts));
+        let (signals, received) = mpsc::unbounded_channel();
+        let process = Process::start(machine, &self.write_config(host), &socket, Signals(received)).await.unwrap();
+
+        let (client, state) = (process.server.client(), self.state_directory(host));
+        let (stalls, mut stalled) = mpsc::unbounded_channel();
+        let task = spawn_local(async move {
+            let fallback = state.with_extension("fallback");
+            let mut agent = Box::pin(run_process(process, &state, &fallback));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(until) = stalled.recv() => sleep_until(until).await,
+                    ended = &mut agent => return ended.unwrap(),
+                }
+            }
+        });
+        self.agents.insert(host, RunningAgent { task, client, signals, stalls });
+    }
+
+    /// Whether the agent of a host was started, and not stopped.
+    pub(super) fn is_running(&self, host: usize) -> bool {
+        self.agents.contains_key(&host)
+    }
+
+    /// Sends SIGKILL to the agent of a host, if it runs.
+    pub(super) async fn kill(&mut self, host: usize) {
+        let Some(agent) = self.agents.remove(&host) else { return };
+        agent.task.abort();
+        assert!(agent.task.await.is_err_and(|error| error.is_cancelled()), "the agent of host{host} has ended");
+        self.kernels[host].state().listeners.clear();
+        self.lan.stall(address(host), Instant::now());
+    }
+
+    /// Sends SIGTERM to the agent of a host, if it runs, and waits until it has ended.
+    pub(super) async fn stop(&mut self, host: usize) {
+        let Some(agent) = self.agents.remove(&host) else { return };
+        agent.signals.send(Signal::Terminate).unwrap();
+        agent.task.await.unwrap();
+        self.kernels[host].state().listeners.clear();
+    }
+
+    /// Writes the configuration of a host again, and sends SIGHUP to its agent.
+    pub(super) fn reload(&self, host: usize) {
+        self.write_config(host);
+        self.agents[&host].signals.send(Signal::Reload).unwrap();
+    }
+
+    /// Gives the agent of a host no CPU time for a while. Its kernel still answers pings.
+    pub(super) fn stall(&self, host: usize, time: Duration) {
+        let Some(agent) = self.agents.get(&host) else { return };
+        let until = self.lan.when_running(address(host), Instant::now()) + time;
+        self.lan.stall(address(host), until);
+        agent.stalls.send(until).unwrap();
+    }
+
+    /// Switches a host off. It loses its networks and containers, and keeps its state directory.
+    pub(super) async fn switch_off(&mut self, host: usize) {
+        self.kill(host).await;
+        self.kernels[host].switch_off();
+        self.names[host] = Names::default();
+    }
+
+    /// Cuts the paths between the hosts that `is_apart` selects and the others, and repairs all other paths.
+    pub(super) fn partition(&self, is_apart: impl Fn(usize) -> bool) {
+        for one in 0..self.kernels.len() {
+            for other in 0..one {
+                self.lan.cut(address(one), address(other), is_apart(one) != is_apart(other));
+            }
+        }
+    }
+
+    /// Sends a request to the agent of a host.
+    pub(super) async fn ask(&self, host: usize, request: Request) -> Response {
+        self.agents[&host].client.send(request).await.unwrap()
+    }
+
+    /// What `cnm overlay` shows on a host.
+    pub(super) async fn status(&self, host: usize) -> Status {
+        status_of(self.ask(host, Request::Status {}).await)
+    }
+
+    /// What the agent of a host reports to `cnm status`.
+    pub(super) async fn examine(&self, host: usize) -> Status {
+        status_of(self.ask(host, Request::Examine {}).await)
+    }
+
+    /// What the agent has written on a host about the other hosts of a network.
+    pub(super) fn tables(&self, host: usize, vni: Vni) -> RemoteTables {
+        RemoteTables { names: self.names[host].of(&network_name(vni)), ..self.kernels[host].remote_tables(vni) }
+    }
+
+    /// What [`Simulation::tables`] should be.
+    fn expected_tables(&self, host: usize, vni: Vni) -> RemoteTables {
+        let mut expected = RemoteTables::default();
+        for (_, kernel) in self.kernels.iter().enumerate().filter(|(other, _)| *other != host) {
+            kernel.add_own_endpoints(vni, &mut expected);
+        }
+        expected
+    }
+
+    /// Describes the first host with an agent whose tables are not exactly the endpoints of the others.
+    pub(super) fn difference(&self) -> Option<String> {
+        self.agents.keys().find_map(|&host| {
+            let networks: BTreeSet<Vni> = self.kernels[host].networks();
+            networks.into_iter().find_map(|vni| {
+                let difference = self.tables(host, vni).difference(&self.expected_tables(host, vni))?;
+                Some(format!("host{host}, VNI {vni}: {difference}"))
+            })
+        })
+    }
+
+    /// Waits until there is no [`Simulation::difference`], which must not take longer than `limit`.
+    pub(super) async fn settle(&self, limit: Duration) {
+        let start = Instant::now();
+        while let Some(difference) = self.difference() {
+            let elapsed = start.elapsed();
+            assert!(elapsed < limit, "after {limit:?}: {difference}");
+            sleep((elapsed / 4).max(Duration::from_millis(5)).min(limit - elapsed)).await;
+        }
+    }
+}
+
+fn status_of(response: Response) -> Status {
+    let Response::Status(status) = response else { panic!("{response:?} is no status") };
+    status
+}

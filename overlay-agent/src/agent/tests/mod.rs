@@ -1,0 +1,46 @@
+//! Tests of whole agents in the simulation. All times are virtual.
+
+mod paths;
+mod random;
+mod state;
+mod status;
+mod tables;
+
+use std::time::Duration;
+
+use agent_protocol::status::Status;
+use tokio::time::sleep;
+
+use super::simulation::{Simulation, container_address, simulate};
+use crate::networks::Vni;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The time in which a change reaches the tables of other hosts. Any timer that could replace a lost wake-up is longer.
+const AT_ONCE: Duration = Duration::from_millis(80);
+const VNI: Vni = 7;
+const NONE: [&str; 0] = [];
+
+/// Runs a test with hosts that each have had a container in the network [`VNI`] for some seconds.
+fn with_containers(hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
+    simulate(0, hosts, async |simulation| {
+        (0..hosts).for_each(|host| connect(simulation, host, 0));
+        simulation.settle(SECOND * 3).await;
+        sleep(SECOND * 4).await;
+        test(simulation).await;
+    });
+}
+
+fn connect(simulation: &Simulation, host: usize, number: u8) {
+    simulation.kernels[host].connect(VNI, container_address(VNI, host, number));
+}
+
+fn disconnect(simulation: &Simulation, host: usize, number: u8) {
+    simulation.kernels[host].disconnect(VNI, container_address(VNI, host, number));
+}
+
+/// What `cnm status` makes a problem of: those of the agent, and the hosts that are not alive.
+fn problems(status: &Status) -> Vec<String> {
+    let absent = status.hosts.iter().filter(|host| !host.alive);
+    let absent = absent.map(|host| format!("{} is {}", host.name, if host.down { "down" } else { "unreachable" }));
+    status.problems.iter().map(|problem| problem.msg.clone()).chain(absent).collect()
+}

@@ -1,0 +1,114 @@
+//! Every read and write of the kernel that the tables of the overlays need.
+
+use std::fmt::Debug;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use linux::Linux;
+use linux::neighbour::{self, ListedEntry};
+use model::errno::{ENODEV, ENOENT};
+use model::{Kernel as _, KernelError, Link, Netns, Vxlan};
+use netfilter::HostFirewall;
+use netlink::{Netlink, Refusal};
+
+use super::entry::Change;
+use crate::networks::Vni;
+use crate::upgrade;
+
+/// How many changes are sent at once. The kernel's answers must fit into the socket's buffer (about 200 KiB).
+const MAX_BATCH_CHANGES: usize = 128;
+
+/// The links, the entries and the firewall of a host: in the kernel, or in the simulation.
+pub(crate) trait HostTables: Debug + Send + Sync {
+    /// Lists all links.
+    fn links(&mut self) -> Result<Vec<Link>, KernelError>;
+    /// Lists all addresses, each with the index of its link.
+    fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
+    /// Lists all forwarding and neighbour entries.
+    fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
+    /// Changes entries, and returns one sentence for each change that is refused.
+    fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError>;
+    /// Sets the source address of the VXLAN device with an index.
+    fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError>;
+    /// The networks whose entries another control plane writes.
+    fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError>;
+    /// The number of the firewall's last change.
+    fn firewall_generation(&mut self) -> Option<u32>;
+    /// Replaces the hosts from which the firewall accepts the VXLAN packets of a network.
+    fn set_senders(&mut self, network: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError>;
+}
+
+/// The kernel of the network namespace in which it is opened.
+#[derive(Debug)]
+pub(super) struct KernelTables {
+    linux: Linux,
+    socket: Netlink,
+    firewall: HostFirewall,
+}
+
+impl KernelTables {
+    pub(super) fn open() -> Result<Self, KernelError> {
+        let socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open a netlink socket", &error))?;
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        upgrade::take_over_firewall(&mut firewall)?;
+        Ok(Self { linux: Linux::open(None)?, socket, firewall })
+    }
+}
+
+impl HostTables for KernelTables {
+    fn links(&mut self) -> Result<Vec<Link>, KernelError> {
+        self.linux.links(Netns::Host, 0)
+    }
+
+    fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {
+        self.linux.all_addresses(Netns::Host)
+    }
+
+    fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError> {
+        neighbour::list_all(&mut self.socket).map_err(|refusal| refused("list forwarding entries", refusal))
+    }
+
+    fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError> {
+        let mut problems = Vec::new();
+        for chunk in changes.chunks(MAX_BATCH_CHANGES) {
+            let mut batch = self.socket.batch();
+            chunk.iter().for_each(|change| change.write(&mut batch));
+            let answers = self.socket.exchange(&batch, |_| {});
+            let answers = answers.map_err(|error| KernelError::io("change forwarding entries", &error))?;
+
+            for (change, answer) in chunk.iter().zip(answers) {
+                match answer {
+                    // The link or the entry was deleted meanwhile.
+                    Err(refusal) if [ENODEV, ENOENT].contains(&refusal.errno) => {}
+                    Err(refusal) => problems.push(refused(change.to_string(), refusal).to_string()),
+                    Ok(()) => {}
+                }
+            }
+        }
+        Ok(problems)
+    }
+
+    fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError> {
+        const WHAT: &str = "change a tunnel address";
+        let mut batch = self.socket.batch();
+        linux::set_tunnel_address(&mut batch, device, address);
+        let answers = self.socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(WHAT, &error))?;
+        answers.into_iter().try_for_each(|answer| answer.map_err(|refusal| refused(WHAT, refusal)))
+    }
+
+    fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError> {
+        self.firewall.overlays_of_other_control_planes()
+    }
+
+    fn firewall_generation(&mut self) -> Option<u32> {
+        self.firewall.generation().ok()
+    }
+
+    fn set_senders(&mut self, network: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError> {
+        self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
+    }
+}
+
+pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
+    KernelError::new(what, refusal.errno, refusal.message)
+}

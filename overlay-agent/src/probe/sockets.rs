@@ -1,0 +1,133 @@
+//! The sockets of the probes.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU32;
+
+use async_trait::async_trait;
+use nix::libc;
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
+use nix::{setsockopt_impl, sockopt_impl};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::net::UdpSocket;
+
+sockopt_impl!(
+    /// Whether packets of an IPv4 socket may be fragmented, see ip(7).
+    IpMtuDiscover,
+    SetOnly,
+    libc::IPPROTO_IP,
+    libc::IP_MTU_DISCOVER,
+    libc::c_int
+);
+sockopt_impl!(
+    /// Whether packets of an IPv6 socket may be fragmented, see ipv6(7).
+    Ipv6MtuDiscover,
+    SetOnly,
+    libc::IPPROTO_IPV6,
+    libc::IPV6_MTU_DISCOVER,
+    libc::c_int
+);
+
+/// An address of another host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Destination {
+    pub(crate) address: IpAddr,
+    /// For an address in an overlay, the index of its bridge: two overlays may have the same subnet.
+    pub(crate) bridge: Option<u32>,
+}
+
+impl From<IpAddr> for Destination {
+    fn from(address: IpAddr) -> Self {
+        Self { address, bridge: None }
+    }
+}
+
+/// Opens the sockets of the probes: in the kernel, or in the simulation. Raw ones need the capability `CAP_NET_RAW`.
+pub(crate) trait ProbeSockets: Send + Sync {
+    /// Opens a raw ICMP socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
+    fn open_icmp(&self, destination: Destination) -> io::Result<Box<dyn ProbeSocket>>;
+    /// Opens a UDP socket with a new port, for packets to an address.
+    fn open_udp(&self, to: IpAddr) -> io::Result<Box<dyn ProbeSocket>>;
+    /// Opens a raw socket that gets a copy of the UDP packets that a filter selects.
+    fn open_raw_udp(&self, family: Domain, filter: &[SockFilter]) -> io::Result<Box<dyn ProbeSocket>>;
+}
+
+/// A socket for probes.
+#[async_trait]
+pub(crate) trait ProbeSocket: Send + Sync {
+    /// Selects the only peer, and discards the packets that have arrived. Fails if there is no route.
+    async fn connect(&self, to: SocketAddr) -> io::Result<()>;
+    /// Sends a packet to the peer.
+    async fn send(&self, packet: &[u8]) -> io::Result<()>;
+    /// Waits for a packet. Raw IPv4 sockets receive the IP header, too. Can be cancelled.
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
+    /// Makes the kernel and routers drop packets to a host that are too large, instead of fragmenting them.
+    fn forbid_fragments(&self, host: IpAddr) -> io::Result<()>;
+    /// The MTU of the route to the peer, if that has an IPv4 address.
+    fn route_mtu(&self) -> Option<u16>;
+}
+
+/// The sockets of the kernel.
+pub(crate) struct KernelSockets;
+
+impl ProbeSockets for KernelSockets {
+    fn open_icmp(&self, Destination { address, bridge }: Destination) -> io::Result<Box<dyn ProbeSocket>> {
+        let protocol = if address.is_ipv4() { Protocol::ICMPV4 } else { Protocol::ICMPV6 };
+        let socket = Socket::new(Domain::for_address((address, 0).into()), Type::RAW.nonblocking(), Some(protocol))?;
+        if let Some(bridge) = bridge {
+            // On Linux, this is SO_BINDTOIFINDEX, which serves both address families.
+            socket.bind_device_by_index_v4(NonZeroU32::new(bridge))?;
+        }
+        register(socket)
+    }
+
+    fn open_udp(&self, to: IpAddr) -> io::Result<Box<dyn ProbeSocket>> {
+        let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any = SocketAddr::new(any, 0);
+        let socket = Socket::new(Domain::for_address(any), Type::DGRAM.nonblocking(), None)?;
+        socket.bind(&any.into())?;
+        register(socket)
+    }
+
+    fn open_raw_udp(&self, family: Domain, filter: &[SockFilter]) -> io::Result<Box<dyn ProbeSocket>> {
+        let socket = Socket::new(family, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
+        socket.attach_filter(filter)?;
+        register(socket)
+    }
+}
+
+/// Passes a socket to tokio, which has no type for raw ones. Its UDP socket calls the same send(2) and recv(2).
+fn register(socket: Socket) -> io::Result<Box<dyn ProbeSocket>> {
+    Ok(Box::new(UdpSocket::from_std(socket.into())?))
+}
+
+#[async_trait]
+impl ProbeSocket for UdpSocket {
+    async fn connect(&self, to: SocketAddr) -> io::Result<()> {
+        Self::connect(self, to).await?;
+        while self.try_recv(&mut []).is_ok() {}
+        Ok(())
+    }
+
+    async fn send(&self, packet: &[u8]) -> io::Result<()> {
+        Self::send(self, packet).await.map(drop)
+    }
+
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        self.recv_from(buffer).await
+    }
+
+    fn forbid_fragments(&self, host: IpAddr) -> io::Result<()> {
+        // `IP_PMTUDISC_PROBE` also ignores the path MTU that the kernel has learnt from a router: it may be outdated.
+        if host.is_ipv4() {
+            return Ok(setsockopt(self, IpMtuDiscover, &libc::IP_PMTUDISC_PROBE)?);
+        }
+        setsockopt(self, Ipv6MtuDiscover, &libc::IPV6_PMTUDISC_PROBE)?;
+        Ok(setsockopt(self, sockopt::Ipv6DontFrag, &true)?)
+    }
+
+    fn route_mtu(&self) -> Option<u16> {
+        self.peer_addr().ok().filter(SocketAddr::is_ipv4)?;
+        getsockopt(self, sockopt::IpMtu).ok()?.try_into().ok()
+    }
+}

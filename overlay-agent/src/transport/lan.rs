@@ -1,0 +1,221 @@
+//! A network in memory for the tests, which loses, delays and duplicates packets.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::Datagrams;
+use crate::host::is_tunnel_address;
+
+/// How much later than others a late packet or a duplicate arrives, at most.
+const MAX_LATENESS: Duration = Duration::from_millis(300);
+
+/// A datagram with its sender and its receiver.
+pub(crate) type Recorded = (Vec<u8>, SocketAddr, SocketAddr);
+
+/// What the network does to each packet. By default, nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Conditions {
+    /// How long a packet takes.
+    pub(crate) delay: Duration,
+    /// The probabilities that it is lost, that it is late so that others overtake it, and that it arrives twice.
+    pub(crate) loss: f64,
+    pub(crate) lateness: f64,
+    pub(crate) duplication: f64,
+}
+
+/// The network. Its clones are the same one.
+#[derive(Clone)]
+pub(crate) struct Lan(Arc<Mutex<LanState>>);
+
+struct LanState {
+    rng: SmallRng,
+    conditions: Conditions,
+    interfaces: HashMap<SocketAddr, Arc<Inbox>>,
+    /// The paths that pass no packets.
+    cut: HashSet<(IpAddr, IpAddr)>,
+    /// Until when the agent of a host gets no CPU time.
+    stalled: HashMap<IpAddr, Instant>,
+    /// All datagrams, as an attacker can record them. `None`: nobody does.
+    recorded: Option<Vec<Recorded>>,
+}
+
+/// The packets for a socket with their senders, by the time of their arrival.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    packets: Mutex<BTreeMap<Instant, Vec<Packet>>>,
+    added: Notify,
+}
+
+type Packet = (Vec<u8>, SocketAddr);
+
+/// The UDP port of an agent.
+pub(crate) struct Interface {
+    lan: Lan,
+    address: SocketAddr,
+    /// `None`: the host has no tunnels, so it reaches no tunnel address.
+    tunnel: Option<SocketAddr>,
+    inbox: Arc<Inbox>,
+}
+
+impl Lan {
+    /// Creates a network whose accidents follow from a seed.
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(LanState {
+            rng: SmallRng::seed_from_u64(seed),
+            conditions: Conditions::default(),
+            interfaces: HashMap::new(),
+            cut: HashSet::new(),
+            stalled: HashMap::new(),
+            recorded: None,
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, LanState> {
+        self.0.lock().unwrap()
+    }
+
+    pub(crate) fn interface(&self, address: SocketAddr) -> Interface {
+        self.interface_with_tunnel(address, None)
+    }
+
+    /// The interface of a host with WireGuard. Behind NAT, `address` is that of the router.
+    pub(crate) fn interface_with_tunnel(&self, address: SocketAddr, tunnel: Option<SocketAddr>) -> Interface {
+        let inbox = Arc::<Inbox>::default();
+        for address in tunnel.into_iter().chain([address]) {
+            self.state().interfaces.insert(address, inbox.clone());
+        }
+        Interface { lan: self.clone(), address, tunnel, inbox }
+    }
+
+    pub(crate) fn set_conditions(&self, conditions: Conditions) {
+        self.state().conditions = conditions;
+    }
+
+    /// Cuts or repairs the path between two hosts.
+    pub(crate) fn cut(&self, one: IpAddr, other: IpAddr, cut: bool) {
+        let mut lan = self.state();
+        for path in [(one, other), (other, one)] {
+            if cut {
+                lan.cut.insert(path);
+            } else {
+                lan.cut.remove(&path);
+            }
+        }
+    }
+
+    /// Holds back what the agent of a host sends and receives until a time.
+    pub(crate) fn stall(&self, host: IpAddr, until: Instant) {
+        self.state().stalled.insert(host, until);
+    }
+
+    /// The first time from `time` on at which the agent of a host is not stalled.
+    pub(crate) fn when_running(&self, host: IpAddr, time: Instant) -> Instant {
+        self.state().stalled.get(&host).map_or(time, |until| time.max(*until))
+    }
+
+    /// When the copies of a packet that one kernel sends at a time arrive at another: there are none, one or two.
+    pub(crate) fn arrivals(&self, from: IpAddr, to: IpAddr, sent: Instant) -> Vec<Instant> {
+        let LanState { rng, conditions, cut, .. } = &mut *self.state();
+        if cut.contains(&(from, to)) || rng.random_bool(conditions.loss) {
+            return Vec::new();
+        }
+        let on_time = sent + conditions.delay;
+        let late = on_time + rng.random_range(Duration::ZERO..MAX_LATENESS);
+        match (rng.random_bool(conditions.duplication), rng.random_bool(conditions.lateness)) {
+            (true, _) => vec![on_time, late],
+            (false, true) => vec![late],
+            (false, false) => vec![on_time],
+        }
+    }
+
+    /// Carries a packet from the agent of one host to a socket of another agent.
+    pub(crate) fn carry(&self, from: IpAddr, to: IpAddr, packet: &Packet, inbox: &Inbox) {
+        for arrival in self.arrivals(from, to, self.when_running(from, Instant::now())) {
+            inbox.add(self.when_running(to, arrival), packet.clone());
+        }
+    }
+
+    /// Begins to record the datagrams.
+    pub(crate) fn record(&self) {
+        self.state().recorded = Some(Vec::new());
+    }
+
+    /// Ends the recording, and returns its datagrams.
+    pub(crate) fn recorded(&self) -> Vec<Recorded> {
+        self.state().recorded.take().unwrap()
+    }
+
+    /// Sends a datagram under the address of another host.
+    pub(crate) fn inject(&self, (datagram, from, to): Recorded) {
+        self.state().interfaces[&to].add(Instant::now(), (datagram, from));
+    }
+}
+
+impl Inbox {
+    pub(crate) fn add(&self, arrival: Instant, packet: Packet) {
+        self.packets.lock().unwrap().entry(arrival).or_default().push(packet);
+        self.added.notify_one();
+    }
+
+    /// Waits for a packet. Like a socket, it truncates one that does not fit. Can be cancelled.
+    pub(crate) async fn receive(&self, buffer: &mut [u8]) -> (usize, SocketAddr) {
+        loop {
+            match self.take_arrived() {
+                Ok((packet, from)) => {
+                    let size = packet.len().min(buffer.len());
+                    buffer[..size].copy_from_slice(&packet[..size]);
+                    return (size, from);
+                }
+                Err(None) => self.added.notified().await,
+                Err(Some(arrival)) => tokio::select! {
+                    () = self.added.notified() => {}
+                    () = sleep_until(arrival) => {}
+                },
+            }
+        }
+    }
+
+    /// Removes the first packet if it has arrived. Otherwise returns when it will.
+    fn take_arrived(&self) -> Result<Packet, Option<Instant>> {
+        let mut packets = self.packets.lock().unwrap();
+        let mut first = packets.first_entry().ok_or(None)?;
+        if *first.key() > Instant::now() {
+            return Err(Some(*first.key()));
+        }
+        let packet = first.get_mut().remove(0);
+        if first.get().is_empty() {
+            first.remove();
+        }
+        Ok(packet)
+    }
+}
+
+#[async_trait]
+impl Datagrams for Interface {
+    async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        let from = if is_tunnel_address(to.ip()) { self.tunnel } else { Some(self.address) };
+        let from = from.ok_or(io::ErrorKind::NetworkUnreachable)?;
+        if let Some(recorded) = &mut self.lan.state().recorded {
+            recorded.push((datagram.to_vec(), from, to));
+        }
+
+        let inbox = self.lan.state().interfaces.get(&to).cloned();
+        if let Some(inbox) = inbox {
+            self.lan.carry(self.address.ip(), to.ip(), &(datagram.to_vec(), from), &inbox);
+        }
+        Ok(())
+    }
+
+    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        Ok(self.inbox.receive(buffer).await)
+    }
+}
