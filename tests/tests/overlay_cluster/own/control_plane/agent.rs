@@ -50,13 +50,9 @@ fn a_host_that_two_others_cannot_reach_from_each_other_is_not_dead() {
     std::thread::sleep(Duration::from_secs(9));
     drop(recorder);
     for number in [2, 3] {
-        // An agent that gets no CPU time for a second counts as silent until its next message.
-        eventually("all hosts are alive", || {
-            let status = fabric.plane.status(fabric.cluster.host(number));
-            let hosts = status["hosts"].as_array().expect("the hosts");
-            let alive = hosts.len() == 3 && hosts.iter().all(|host| host["alive"] == true);
-            if alive { Ok(()) } else { Err(status.to_string()) }
-        });
+        let status = fabric.plane.status(fabric.cluster.host(number));
+        let hosts = status["hosts"].as_array().expect("the hosts");
+        assert!(hosts.len() == 3 && hosts.iter().all(|host| host["alive"] == true), "{status}");
     }
     fabric.assert_tables_exact(&[1, 2, 3, 4]);
 }

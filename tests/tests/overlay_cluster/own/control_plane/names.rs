@@ -150,14 +150,10 @@ fn an_agent_that_waits_for_the_lock_of_the_dns_server_is_not_silent() {
         let is_free = second.try_run("flock --nonblock /run/cnm-dns.lock true").status.success();
         if is_free { Err(String::new()) } else { Ok(()) }
     });
-    // The second host's agent now wants to write this name. An agent counts as silent after 1.3 seconds.
+    // The second host's agent now wants to write this name. An agent counts as silent after 5 seconds.
     let _two = hosts.attach(1, "two", "db");
-    std::thread::sleep(Duration::from_secs(4));
-    let is_alive = || {
-        let status = hosts.fabric.plane.status(first);
-        let host = status["hosts"].as_array().into_iter().flatten().find(|host| host["name"] == second.label());
-        host.expect("the second host")["alive"] == true
-    };
-    // On a busy machine, an agent can be silent for a moment.
-    assert!((0..20).any(|_| is_alive()));
+    std::thread::sleep(Duration::from_secs(7));
+    let status = hosts.fabric.plane.status(first);
+    let host = status["hosts"].as_array().into_iter().flatten().find(|host| host["name"] == second.label());
+    assert_eq!(host.expect("the second host")["alive"], true, "{status}");
 }
