@@ -84,28 +84,33 @@ macro_rules! tests {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! concurrent_tests {
-    ($setup:ty, $cases:expr; $($name:ident: $first:ident, $second:ident);+) => {
-        $(
-            #[test]
-            fn $name() {
-                $crate::run_concurrently::<$setup>($cases, [$crate::Operation::$first, $crate::Operation::$second]);
-            }
-        )+
+    ($setup:ty, $cases:expr; $($name:ident: $first:ident, $second:ident;)+) => {
+        /// `make quick` omits this module.
+        mod concurrent {
+            use super::*;
+
+            $(
+                #[test]
+                fn $name() {
+                    $crate::run_concurrently::<$setup>($cases, [$crate::Operation::$first, $crate::Operation::$second]);
+                }
+            )+
+        }
     };
 }
 
-/// Creates the tests that drivers and chained plugins have in common.
+/// Creates the tests that drivers and chained plugins have in common, and those for more pairs of operations.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! common_tests {
-    ($setup:ty, $concurrent:expr) => {
+    ($setup:ty, $concurrent:expr; $($pairs:tt)*) => {
         $crate::tests!($setup: add_leaves_nothing_if_a_call_fails, del_can_be_repeated_if_a_call_fails,
             nothing_is_left_after_a_lost_answer_to_add, nothing_is_left_after_a_killed_add,
             nothing_is_left_after_a_killed_del, gc_removes_only_invalid_attachments,
             gc_can_be_repeated_after_an_error_or_a_kill, del_can_be_repeated);
         $crate::concurrent_tests!($setup, $concurrent; two_concurrent_adds_succeed: Add, Add;
             add_succeeds_during_the_last_del: Add, Del; two_concurrent_dels_leave_nothing: Del, Del;
-            repair_succeeds_during_the_del_of_another_container: Repair, Del);
+            repair_succeeds_during_the_del_of_another_container: Repair, Del; $($pairs)*);
     };
 }
 
@@ -114,10 +119,9 @@ macro_rules! common_tests {
 #[macro_export]
 macro_rules! test_driver {
     ($setup:ty, concurrent: $concurrent:expr) => {
-        $crate::common_tests!($setup, $concurrent);
-        $crate::concurrent_tests!($setup, $concurrent; add_succeeds_while_another_add_fails: Add, AddWithIpamError;
+        $crate::common_tests!($setup, $concurrent; add_succeeds_while_another_add_fails: Add, AddWithIpamError;
             the_last_del_succeeds_while_an_add_fails: Del, AddWithIpamError;
-            nothing_is_left_after_del_during_repair: Repair, DelOfOther);
+            nothing_is_left_after_del_during_repair: Repair, DelOfOther;);
     };
 }
 
@@ -126,7 +130,7 @@ macro_rules! test_driver {
 #[macro_export]
 macro_rules! test_chained_plugin {
     ($setup:ty, concurrent: $concurrent:expr) => {
-        $crate::common_tests!($setup, $concurrent);
+        $crate::common_tests!($setup, $concurrent;);
         $crate::tests!($setup: add_can_be_repeated, add_can_be_repeated_with_another_configuration);
     };
 }

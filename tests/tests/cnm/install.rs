@@ -81,58 +81,6 @@ fn list_files(host: &TestHost, directories: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn uninstall_restores_the_replaced_plugins_and_the_host() {
-    let host = host_with_other_plugins();
-    let _outside = host.outside();
-    let _one = host.sandbox("one");
-    host.set_sysctl("net/ipv4/ip_forward", "1");
-    let (files, state) = (list_files(&host, "/opt /usr/local"), host.snapshot());
-
-    // The second installation must not take the plugins of the first for those of another project.
-    for _ in 0..2 {
-        let _ = host.start("sh", &["-c", &format!("umask 077 && {CNM} install")]).finish().expect_success();
-    }
-    assert_eq!(host.list_folder("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
-    assert_eq!(host.run("find /opt /usr/local -not -perm -444"), "", "all users can read the files");
-    for file in ["bash-completion/completions/cnm", "zsh/site-functions/_cnm", "man/man1/cnm-network-create.1"] {
-        assert!(host.read_file(&format!("/usr/local/share/{file}")).is_some_and(|text| text.contains("cnm")), "{file}");
-    }
-
-    let cnm = |line: &str| host.run(&format!("/usr/local/bin/cnm {line}"));
-    let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
-    cnm("network create web");
-    for network in ["web", "bridge"] {
-        cnm(&format!("connect {network} one --cap {ports}"));
-        let installed = list_files(&host, "/opt /usr/local");
-        let refused = host.try_run("/usr/local/bin/cnm uninstall");
-        assert_eq!(refused.status.code(), Some(1));
-        assert!(
-            refused.error_text().contains(&format!("connected: one (eth0) in {network}")),
-            "{}",
-            refused.error_text()
-        );
-        assert_eq!(list_files(&host, "/opt /usr/local"), installed);
-        cnm(&format!("check {network} one"));
-        cnm(&format!("disconnect {network} one"));
-    }
-    // What `overlay-agent` leaves after an encrypted network. Not every kernel has WireGuard.
-    host.run("ip link add cnmwg type bridge");
-    for rule in ["1027 iif cnmwg lookup local", "1028 iif cnmwg to fd63:6e6d::/64", "1029 to fd63:6e6d::/64 prohibit"] {
-        host.run(&format!("ip -6 rule add protocol kernel priority {rule}"));
-    }
-
-    let uninstalled: Value = serde_json::from_str(&cnm("uninstall --json")).unwrap();
-    let restored = ["/opt/cni/bin/bridge", "/opt/cni/bin/portmap"];
-    assert_eq!(uninstalled, json!({"networks": ["web"], "leftCluster": false, "restored": restored}));
-    assert_eq!(list_files(&host, "/opt /usr/local"), files);
-    assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "other bridge");
-    // The sandbox keeps the sysctls and the loopback interface of its networks.
-    eventually("the host is as before", || {
-        state.clone().without(&["one "]).compare(&host.snapshot().without(&["one "]))
-    });
-}
-
-#[test]
 fn uninstall_keeps_what_others_have_written() {
     let host = host_with_other_plugins();
     let _one = host.sandbox("one");
@@ -189,4 +137,66 @@ fn with_root_only_files_are_installed_and_removed() {
     assert_eq!(list_files(&host, "/run/stage /opt /usr/local"), before);
     host.cnm("check bridge one");
     host.cnm("disconnect bridge one");
+}
+
+/// It copies and compares all binaries, which are large without optimisation.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn uninstall_restores_the_replaced_plugins_and_the_host() {
+        let host = host_with_other_plugins();
+        let _outside = host.outside();
+        let _one = host.sandbox("one");
+        host.set_sysctl("net/ipv4/ip_forward", "1");
+        let (files, state) = (list_files(&host, "/opt /usr/local"), host.snapshot());
+
+        // The second installation must not take the plugins of the first for those of another project.
+        for _ in 0..2 {
+            let _ = host.start("sh", &["-c", &format!("umask 077 && {CNM} install")]).finish().expect_success();
+        }
+        assert_eq!(host.list_folder("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
+        assert_eq!(host.run("find /opt /usr/local -not -perm -444"), "", "all users can read the files");
+        for file in ["bash-completion/completions/cnm", "zsh/site-functions/_cnm", "man/man1/cnm-network-create.1"] {
+            assert!(
+                host.read_file(&format!("/usr/local/share/{file}")).is_some_and(|text| text.contains("cnm")),
+                "{file}"
+            );
+        }
+
+        let cnm = |line: &str| host.run(&format!("/usr/local/bin/cnm {line}"));
+        let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+        cnm("network create web");
+        for network in ["web", "bridge"] {
+            cnm(&format!("connect {network} one --cap {ports}"));
+            let installed = list_files(&host, "/opt /usr/local");
+            let refused = host.try_run("/usr/local/bin/cnm uninstall");
+            assert_eq!(refused.status.code(), Some(1));
+            assert!(
+                refused.error_text().contains(&format!("connected: one (eth0) in {network}")),
+                "{}",
+                refused.error_text()
+            );
+            assert_eq!(list_files(&host, "/opt /usr/local"), installed);
+            cnm(&format!("check {network} one"));
+            cnm(&format!("disconnect {network} one"));
+        }
+        // What `overlay-agent` leaves after an encrypted network. Not every kernel has WireGuard.
+        host.run("ip link add cnmwg type bridge");
+        for rule in
+            ["1027 iif cnmwg lookup local", "1028 iif cnmwg to fd63:6e6d::/64", "1029 to fd63:6e6d::/64 prohibit"]
+        {
+            host.run(&format!("ip -6 rule add protocol kernel priority {rule}"));
+        }
+
+        let uninstalled: Value = serde_json::from_str(&cnm("uninstall --json")).unwrap();
+        let restored = ["/opt/cni/bin/bridge", "/opt/cni/bin/portmap"];
+        assert_eq!(uninstalled, json!({"networks": ["web"], "leftCluster": false, "restored": restored}));
+        assert_eq!(list_files(&host, "/opt /usr/local"), files);
+        assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "other bridge");
+        // The sandbox keeps the sysctls and the loopback interface of its networks.
+        eventually("the host is as before", || {
+            state.clone().without(&["one "]).compare(&host.snapshot().without(&["one "]))
+        });
+    }
 }

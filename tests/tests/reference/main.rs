@@ -21,11 +21,6 @@ use cases::Case;
 use cnm_tests::{Host, NormalizedState, Plugins, RandomNames, Sandbox};
 use differences::{DIFFERENCES, Difference, OLDER_DIFFERENCES};
 
-#[test]
-fn results_and_state_equal_those_of_the_reference_plugins() {
-    compare(&Plugins::reference(), &cases::all(), &[], &[DIFFERENCES, OLDER_DIFFERENCES]);
-}
-
 /// Runs the cases with cnm's plugins and with `reference`. All differences must be in `accepted` or `required`, and
 /// each of `required` must occur.
 #[track_caller]
@@ -109,4 +104,14 @@ fn run(case: &Case, plugins: &Plugins) -> NormalizedState {
     }
     state.add_state("deleted", &host, &names);
     state
+}
+
+/// Hundreds of cases, each on two hosts.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn results_and_state_equal_those_of_the_reference_plugins() {
+        compare(&Plugins::reference(), &cases::all(), &[], &[DIFFERENCES, OLDER_DIFFERENCES]);
+    }
 }

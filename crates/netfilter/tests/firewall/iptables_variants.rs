@@ -211,66 +211,6 @@ fn rules_of_other_programs_do_not_change() {
     }
 }
 
-#[test]
-fn del_succeeds_after_an_administrator_has_edited_our_chains() {
-    let me = owner("c0ffee");
-    let masq = me.masquerade_chain();
-    let dnat = format!("CNI-DN-{}", &masq[4..25]);
-    let edits = [
-        // Other rules jump to our chains, some with matches that we do not know.
-        format!("-t nat -A DOCKER -j {dnat}"),
-        format!("-t nat -A LEAVING -m length --length 100 -j {masq}"),
-        format!("-t nat -I CNI-HOSTPORT-DNAT -p tcp -m limit --limit 5/sec -m multiport --dports 8003 -j {dnat}"),
-        format!("-t nat -I POSTROUTING -s 172.17.0.0/255.255.0.255 -j {masq}"),
-        format!("-t nat -I POSTROUTING -m statistic --mode random --probability 0.5 -j {masq}"),
-        // More rules in our chains.
-        format!("-t nat -I {dnat} -m limit --limit 5/sec -j RETURN"),
-        format!("-t nat -A {masq} -p icmp -j ACCEPT"),
-        // Fewer rules in our chains.
-        format!("-t nat -F {dnat}"),
-        format!("-t nat -F {masq}"),
-        "-t nat -D CNI-HOSTPORT-DNAT 1".to_owned(),
-        "-t nat -F CNI-HOSTPORT-MASQ".to_owned(),
-        "-t filter -D CNI-FORWARD 2".to_owned(),
-        "-t filter -F CNM-FORWARD".to_owned(),
-        "-t filter -D FORWARD 1".to_owned(),
-        // Rules beside ours.
-        "-t filter -I CNI-FORWARD -m limit --limit 5/sec -j ACCEPT".to_owned(),
-        "-t filter -A CNI-ADMIN -s 10.1.2.3 -p tcp --syn -j DROP".to_owned(),
-    ];
-    for variant in VARIANTS {
-        let (me, edits) = (me.clone(), edits.clone());
-        beside_other_programs(variant, move |firewall| {
-            run("iptables -t nat -N LEAVING; iptables -t nat -A POSTROUTING -j LEAVING");
-            for edit in edits {
-                for again in [false, true] {
-                    firewall.install(&me, &all_iptables_intents(3)).unwrap();
-                    run(&format!("iptables {edit}"));
-                    if again {
-                        firewall.install(&me, &all_iptables_intents(3)).unwrap();
-                        assert_eq!(
-                            firewall.compare(&me, &all_iptables_intents(3)).unwrap(),
-                            Vec::<String>::new(),
-                            "{edit}"
-                        );
-                    }
-                    remove_all(firewall, &me);
-                    firewall.remove(PluginRules::Firewall, &me, Some(&all_iptables_intents(3)[4..])).unwrap();
-                    let left = run("iptables-save");
-                    for trace in [&me.masquerade_chain(), "CNI-DN-", "c0ffee, if", "10.1.2.3/32 -j", "10.1.2.3:"] {
-                        let own = left.lines().filter(|line| line.contains(trace) && !line.contains("CNI-ADMIN"));
-                        assert_eq!(own.collect::<Vec<_>>(), Vec::<&str>::new(), "{variant}: {edit}, again: {again}");
-                    }
-                    assert!(left.contains("-j DOCKER") && left.contains("--dport 8081"), "{left}");
-                }
-            }
-            let left = run("iptables-save -t filter");
-            assert!(left.contains("-A CNI-FORWARD -m limit"), "the rule of the administrator stays: {left}");
-            assert!(left.contains("-A CNI-ADMIN -s 10.1.2.3/32 -p tcp -m tcp --tcp-flags"), "{left}");
-        });
-    }
-}
-
 /// No rule is lost, although the other program does not use our lock.
 #[test]
 fn another_program_writes_rules_at_the_same_time() {
@@ -362,4 +302,73 @@ fn base_chains_are_those_of_iptables() {
         assert!(ours.iter().any(|chain| chain.starts_with(&format!("ip {name}: "))), "{name}: {ours:?}");
     }
     assert!(ours.iter().all(|chain| of_iptables.contains(chain)), "{ours:?}\n{of_iptables:?}");
+}
+
+/// Each edit with each variant of iptables.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn del_succeeds_after_an_administrator_has_edited_our_chains() {
+        let me = owner("c0ffee");
+        let masq = me.masquerade_chain();
+        let dnat = format!("CNI-DN-{}", &masq[4..25]);
+        let edits = [
+            // Other rules jump to our chains, some with matches that we do not know.
+            format!("-t nat -A DOCKER -j {dnat}"),
+            format!("-t nat -A LEAVING -m length --length 100 -j {masq}"),
+            format!("-t nat -I CNI-HOSTPORT-DNAT -p tcp -m limit --limit 5/sec -m multiport --dports 8003 -j {dnat}"),
+            format!("-t nat -I POSTROUTING -s 172.17.0.0/255.255.0.255 -j {masq}"),
+            format!("-t nat -I POSTROUTING -m statistic --mode random --probability 0.5 -j {masq}"),
+            // More rules in our chains.
+            format!("-t nat -I {dnat} -m limit --limit 5/sec -j RETURN"),
+            format!("-t nat -A {masq} -p icmp -j ACCEPT"),
+            // Fewer rules in our chains.
+            format!("-t nat -F {dnat}"),
+            format!("-t nat -F {masq}"),
+            "-t nat -D CNI-HOSTPORT-DNAT 1".to_owned(),
+            "-t nat -F CNI-HOSTPORT-MASQ".to_owned(),
+            "-t filter -D CNI-FORWARD 2".to_owned(),
+            "-t filter -F CNM-FORWARD".to_owned(),
+            "-t filter -D FORWARD 1".to_owned(),
+            // Rules beside ours.
+            "-t filter -I CNI-FORWARD -m limit --limit 5/sec -j ACCEPT".to_owned(),
+            "-t filter -A CNI-ADMIN -s 10.1.2.3 -p tcp --syn -j DROP".to_owned(),
+        ];
+        for variant in VARIANTS {
+            let (me, edits) = (me.clone(), edits.clone());
+            beside_other_programs(variant, move |firewall| {
+                run("iptables -t nat -N LEAVING; iptables -t nat -A POSTROUTING -j LEAVING");
+                for edit in edits {
+                    for again in [false, true] {
+                        firewall.install(&me, &all_iptables_intents(3)).unwrap();
+                        run(&format!("iptables {edit}"));
+                        if again {
+                            firewall.install(&me, &all_iptables_intents(3)).unwrap();
+                            assert_eq!(
+                                firewall.compare(&me, &all_iptables_intents(3)).unwrap(),
+                                Vec::<String>::new(),
+                                "{edit}"
+                            );
+                        }
+                        remove_all(firewall, &me);
+                        firewall.remove(PluginRules::Firewall, &me, Some(&all_iptables_intents(3)[4..])).unwrap();
+                        let left = run("iptables-save");
+                        for trace in [&me.masquerade_chain(), "CNI-DN-", "c0ffee, if", "10.1.2.3/32 -j", "10.1.2.3:"] {
+                            let own = left.lines().filter(|line| line.contains(trace) && !line.contains("CNI-ADMIN"));
+                            assert_eq!(
+                                own.collect::<Vec<_>>(),
+                                Vec::<&str>::new(),
+                                "{variant}: {edit}, again: {again}"
+                            );
+                        }
+                        assert!(left.contains("-j DOCKER") && left.contains("--dport 8081"), "{left}");
+                    }
+                }
+                let left = run("iptables-save -t filter");
+                assert!(left.contains("-A CNI-FORWARD -m limit"), "the rule of the administrator stays: {left}");
+                assert!(left.contains("-A CNI-ADMIN -s 10.1.2.3/32 -p tcp -m tcp --tcp-flags"), "{left}");
+            });
+        }
+    }
 }

@@ -1,26 +1,29 @@
 //! Plugins in a systemd unit, whose remaining processes are killed when its command ends.
 
 mod own {
-    use cnm_runtime_tests::{Machine, Systemd};
-    use cnm_tests::{Host, Root};
+    /// It needs the root file system of Debian 13.
+    mod slow {
+        use cnm_runtime_tests::{Machine, Systemd};
+        use cnm_tests::{Host, Root};
 
-    #[test]
-    fn del_is_complete_although_its_child_is_killed() {
-        let systemd = Systemd::start(Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]));
-        let cnm = systemd.machine().plugins().program("cnm").display().to_string();
-        systemd.run(&format!("{cnm} create --disable-dns --subnet 172.18.0.0/24 web"));
-        systemd.run(&format!("{cnm} sandbox create one"));
-        let unit = format!(
-            "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nKillSignal=SIGKILL\nExecStart={cnm} disconnect web one\n"
-        );
-        systemd.machine().write_file("/etc/systemd/system/disconnect.service", unit);
-        systemd.run("systemctl daemon-reload");
+        #[test]
+        fn del_is_complete_although_its_child_is_killed() {
+            let systemd = Systemd::start(Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]));
+            let cnm = systemd.machine().plugins().program("cnm").display().to_string();
+            systemd.run(&format!("{cnm} create --disable-dns --subnet 172.18.0.0/24 web"));
+            systemd.run(&format!("{cnm} sandbox create one"));
+            let unit = format!(
+                "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nKillSignal=SIGKILL\nExecStart={cnm} disconnect web one\n"
+            );
+            systemd.machine().write_file("/etc/systemd/system/disconnect.service", unit);
+            systemd.run("systemctl daemon-reload");
 
-        for _ in 0..4 {
-            systemd.run(&format!("{cnm} connect web one --ip 172.18.0.7"));
-            systemd.run("systemctl start disconnect.service");
-            assert!(!systemd.machine().run("ip link").contains("veth"));
-            assert!(systemd.machine().reserved_addresses("web").is_empty());
+            for _ in 0..4 {
+                systemd.run(&format!("{cnm} connect web one --ip 172.18.0.7"));
+                systemd.run("systemctl start disconnect.service");
+                assert!(!systemd.machine().run("ip link").contains("veth"));
+                assert!(systemd.machine().reserved_addresses("web").is_empty());
+            }
         }
     }
 }

@@ -24,34 +24,6 @@ fn attach_with_ports(host: &Host, backend: &str, count: u16) -> (Sandbox, Conf) 
 }
 
 #[test]
-fn all_ports_of_a_range_are_reachable_until_del() {
-    for backend in BACKENDS {
-        let host = Host::new();
-        let outside = host.outside();
-        let (one, conf) = attach_with_ports(&host, backend, 10_000);
-        wait_for_outside(&one);
-        let before = host.snapshot();
-        host.add(&conf, &one).succeeds();
-        host.check(&conf, &one).succeeds_silently();
-        let ports = [FIRST, FIRST + 5_000, FIRST + 9_999];
-        for port in ports {
-            let echo = one.echo_on(port);
-            for server in UPLINK {
-                assert!(outside.query_tcp((server, port)).is_some(), "{backend}: {server}, port {port}");
-                assert_eq!(outside.query_tcp((server, port ^ 1)), None, "{backend}: another port of the container");
-            }
-            drop(echo);
-        }
-        host.del(&conf, &one).succeeds_silently();
-        let _echoes = ports.map(|port| one.echo_on(port));
-        for port in ports {
-            assert_eq!(outside.query_tcp((UPLINK[0], port)), None, "{backend}: port {port} after DEL");
-        }
-        host.assert_unchanged(&before);
-    }
-}
-
-#[test]
 fn check_names_a_missing_port_and_add_restores_it() {
     let host = Host::new();
     let (one, conf) = attach_with_ports(&host, "nftables", 2_000);
@@ -110,23 +82,59 @@ fn del_removes_the_ports_that_a_killed_add_or_del_has_left() {
     assert!(partial >= 8, "only {partial} of 10 calls were killed between two transactions");
 }
 
-#[test]
-fn the_number_of_system_calls_is_proportional_to_the_number_of_ports() {
-    for backend in BACKENDS {
-        let host = Host::new();
-        let counts = [1_000, 2_000].map(|count| {
-            let (one, conf) = attach_with_ports(&host, backend, count);
-            let counts = ["ADD", "CHECK", "DEL"].map(|verb| {
-                let (calls, outcome) = SystemCalls::count(host.call(verb, &conf, &one));
-                outcome.succeeds();
-                calls.0.values().sum::<usize>()
+/// Thousands of ports with each backend.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn all_ports_of_a_range_are_reachable_until_del() {
+        for backend in BACKENDS {
+            let host = Host::new();
+            let outside = host.outside();
+            let (one, conf) = attach_with_ports(&host, backend, 10_000);
+            wait_for_outside(&one);
+            let before = host.snapshot();
+            host.add(&conf, &one).succeeds();
+            host.check(&conf, &one).succeeds_silently();
+            let ports = [FIRST, FIRST + 5_000, FIRST + 9_999];
+            for port in ports {
+                let echo = one.echo_on(port);
+                for server in UPLINK {
+                    assert!(outside.query_tcp((server, port)).is_some(), "{backend}: {server}, port {port}");
+                    assert_eq!(outside.query_tcp((server, port ^ 1)), None, "{backend}: another port of the container");
+                }
+                drop(echo);
+            }
+            host.del(&conf, &one).succeeds_silently();
+            let _echoes = ports.map(|port| one.echo_on(port));
+            for port in ports {
+                assert_eq!(outside.query_tcp((UPLINK[0], port)), None, "{backend}: port {port} after DEL");
+            }
+            host.assert_unchanged(&before);
+        }
+    }
+
+    #[test]
+    fn the_number_of_system_calls_is_proportional_to_the_number_of_ports() {
+        for backend in BACKENDS {
+            let host = Host::new();
+            let counts = [1_000, 2_000].map(|count| {
+                let (one, conf) = attach_with_ports(&host, backend, count);
+                let counts = ["ADD", "CHECK", "DEL"].map(|verb| {
+                    let (calls, outcome) = SystemCalls::count(host.call(verb, &conf, &one));
+                    outcome.succeeds();
+                    calls.0.values().sum::<usize>()
+                });
+                host.del(&network("web", 2), &one).succeeds_silently();
+                one.delete();
+                counts
             });
-            host.del(&network("web", 2), &one).succeeds_silently();
-            one.delete();
-            counts
-        });
-        for ((half, whole), verb) in counts[0].into_iter().zip(counts[1]).zip(["ADD", "CHECK", "DEL"]) {
-            assert!(whole * 10 <= half * 22, "{backend}: {verb} makes {half} calls for 1,000 ports, {whole} for 2,000");
+            for ((half, whole), verb) in counts[0].into_iter().zip(counts[1]).zip(["ADD", "CHECK", "DEL"]) {
+                assert!(
+                    whole * 10 <= half * 22,
+                    "{backend}: {verb} makes {half} calls for 1,000 ports, {whole} for 2,000"
+                );
+            }
         }
     }
 }

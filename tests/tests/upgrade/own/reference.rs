@@ -12,11 +12,16 @@ const NETWORKS: [&str; 6] = ["web", "iptables", "checked", "same", "direct", "pt
 /// gateway.
 const ACCEPTED: &str = "ptp: Y to port at ";
 
-#[test]
-fn containers_of_the_reference_plugins_stay_connected() {
-    let mut networks = all_networks();
-    networks.retain(|chain| NETWORKS.contains(&chain.name()));
-    let (mut problems, _) = upgrade(&Plugins::reference(), &networks);
-    problems.retain(|problem| !problem.contains(ACCEPTED));
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
+/// Hundreds of questions, of which many have no answer.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn containers_of_the_reference_plugins_stay_connected() {
+        let mut networks = all_networks();
+        networks.retain(|chain| NETWORKS.contains(&chain.name()));
+        let (mut problems, _) = upgrade(&Plugins::reference(), &networks);
+        problems.retain(|problem| !problem.contains(ACCEPTED));
+        assert!(problems.is_empty(), "{}", problems.join("\n"));
+    }
 }
