@@ -14,10 +14,10 @@ usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE
 Compares the plugins bridge, macvlan and complete networks of podman and nerdctl. Needs root. Everything happens in
 network and mount namespaces.
 
-  --ours DIR        folder of our plugins (bin)
-  --reference DIR   folder of the reference plugins (/usr/lib/cni)
+  --ours DIR        directory of our plugins (bin)
+  --reference DIR   directory of the reference plugins (/usr/lib/cni)
   --netavark COMMAND  how netavark is run (/usr/lib/podman/netavark)
-  --minimum FILE    the program `minimum` (in the folder of this program)
+  --minimum FILE    the program `minimum` (in the directory of this program)
   --json FILE       also write the results there
   --endpoints N     endpoints for each candidate (200)
   --only TEXT       only the cases whose name contains TEXT ('counts' for the counts alone)";

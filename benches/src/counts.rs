@@ -274,9 +274,9 @@ fn read_trace(text: &str) -> Traced {
 /// If a directory cannot be read.
 pub fn sizes(paths: &Paths) -> Result<Vec<Size>> {
     let mut sizes = Vec::new();
-    for (what, folder) in [("ours", &paths.ours), ("reference", &paths.reference)] {
-        if let Some(folder) = folder {
-            sizes.push(size(what, folder)?);
+    for (what, directory) in [("ours", &paths.ours), ("reference", &paths.reference)] {
+        if let Some(directory) = directory {
+            sizes.push(size(what, directory)?);
         }
     }
     if let Some(minimum) = &paths.minimum {
@@ -293,16 +293,16 @@ pub fn sizes(paths: &Paths) -> Result<Vec<Size>> {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn size(what: &str, folder: &Path) -> Result<Size> {
+pub fn size(what: &str, directory: &Path) -> Result<Size> {
     let mut files = HashMap::new();
     let mut names = Vec::new();
     for name in PLUGINS {
-        if let Ok(file) = folder.join(name).metadata() {
+        if let Ok(file) = directory.join(name).metadata() {
             files.insert((file.dev(), file.ino()), file.len());
             names.push(name);
         }
     }
-    ensure!(!names.is_empty(), "no plugins in {}", folder.display());
+    ensure!(!names.is_empty(), "no plugins in {}", directory.display());
     Ok(Size { what: what.to_owned(), bytes: files.values().sum(), names: names.join(" ") })
 }
 

@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE", default_value = model::OVERLAY_AGENT_SOCKET)]
     socket: PathBuf,
     /// Directory for what must survive a restart
-    #[arg(long, value_name = "DIRECTORY", default_value = model::OVERLAY_AGENT_FOLDER)]
+    #[arg(long, value_name = "DIRECTORY", default_value = model::OVERLAY_AGENT_DIRECTORY)]
     state: PathBuf,
     /// Print a new key for the configuration file, and exit
     #[arg(long)]

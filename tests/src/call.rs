@@ -28,7 +28,7 @@ impl<'h> Call<'h> {
         let mut environment = BTreeMap::new();
         for (key, value) in [
             ("CNI_COMMAND", command),
-            ("CNI_PATH", plugins.folder()),
+            ("CNI_PATH", plugins.directory()),
             ("CNI_CONTAINERID", ""),
             ("CNI_NETNS", ""),
             ("CNI_IFNAME", ""),
@@ -57,7 +57,7 @@ impl<'h> Call<'h> {
     /// Executes the plugin from another directory, to which `CNI_PATH` is set, too.
     pub fn with_plugins(mut self, plugins: &Plugins) -> Self {
         self.plugins = plugins.clone();
-        self.env("CNI_PATH", plugins.folder())
+        self.env("CNI_PATH", plugins.directory())
     }
 
     /// Sets the configuration.
@@ -147,7 +147,7 @@ impl<'h> Call<'h> {
             self.kind,
             self.environment.get("CNI_COMMAND").map_or("", String::as_str),
             self.environment.get("CNI_CONTAINERID").map_or("", String::as_str),
-            self.plugins.folder()
+            self.plugins.directory()
         );
         let running = self.host.spawn(&first, Some(self.input), |command| {
             command.args(words).envs(&self.environment);

@@ -57,8 +57,8 @@ pub fn works_after_netns_was_deleted(host: &Host, conf: &Conf) {
 #[track_caller]
 pub fn releases_address_without_netns(host: &Host, conf: &Conf) {
     let (one, result) = host.attach(conf, "one");
-    let folder = format!("/var/lib/cni/networks/{}", conf.name());
-    let is_taken = || host.list_folder(&folder).contains(&result.ip().to_string());
+    let directory = format!("/var/lib/cni/networks/{}", conf.name());
+    let is_taken = || host.list_directory(&directory).contains(&result.ip().to_string());
     assert!(is_taken());
     host.call("DEL", conf, &one).netns("").run().succeeds_silently();
     assert!(!is_taken());

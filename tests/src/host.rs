@@ -123,7 +123,7 @@ impl Host {
     /// With the command that installs it.
     #[track_caller]
     pub fn require_program(&self, program: &str) {
-        let found = self.enter(|| SEARCH_PATH.split(':').any(|folder| Path::new(folder).join(program).is_file()));
+        let found = self.enter(|| SEARCH_PATH.split(':').any(|directory| Path::new(directory).join(program).is_file()));
         assert!(found, "{program} is missing; {}", install_hint(program));
     }
 
@@ -288,7 +288,7 @@ impl Host {
     /// The addresses that host-local has reserved on a network.
     #[must_use]
     pub fn reserved_addresses(&self, network: &str) -> Vec<String> {
-        let mut names = self.list_folder(&format!("/var/lib/cni/networks/{network}"));
+        let mut names = self.list_directory(&format!("/var/lib/cni/networks/{network}"));
         names.retain(|name| name.parse::<IpAddr>().is_ok());
         names
     }

@@ -71,7 +71,7 @@ pub use links::Link;
 pub use namespace::Namespace;
 pub use normalized::{NormalizedState, RandomNames};
 pub use outcome::{AddResult, Failure, Outcome};
-pub use plugins::{Plugins, target_folder};
+pub use plugins::{Plugins, target_directory};
 pub use process::{Finished, Running, eventually};
 pub use root::Root;
 pub use routes::{Address, Route};

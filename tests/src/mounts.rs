@@ -7,17 +7,17 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 /// Directories that plugins and runtimes write to, besides `/run`: (parent, names).
-pub(crate) const FOLDERS: &[(&str, &[&str])] =
+pub(crate) const DIRECTORIES: &[(&str, &[&str])] =
     &[("/var/lib", &["cni", "containers", "containerd"]), ("/etc", &["cni", "containers"])];
 
-/// Mounts empty directories over `/run` and [`FOLDERS`] in the calling thread's new mount namespace.
+/// Mounts empty directories over `/run` and [`DIRECTORIES`] in the calling thread's new mount namespace.
 ///
 /// `/sys` is mounted again, so that `/sys/class/net` shows the thread's network namespace. `/proc` is mounted again if
 /// its sysctls are read-only, as in containers. The control groups stay, because container runtimes need them.
 ///
 /// # Errors
 /// If a mount fails.
-pub(crate) fn hide_machine_folders() -> Result<(), String> {
+pub(crate) fn hide_machine_directories() -> Result<(), String> {
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)
         .map_err(|error| format!("make mounts private: {error}"))?;
@@ -26,7 +26,7 @@ pub(crate) fn hide_machine_folders() -> Result<(), String> {
         mount(Some("/run"), "/var/run", none, MsFlags::MS_BIND, none)
             .map_err(|error| format!("mount /run on /var/run: {error}"))?;
     }
-    for (parent, names) in FOLDERS {
+    for (parent, names) in DIRECTORIES {
         let parent = Path::new(parent);
         let missing: Vec<&str> = names.iter().copied().filter(|name| !parent.join(name).is_dir()).collect();
         if !missing.is_empty() {
@@ -56,25 +56,25 @@ fn remount_sys_with_cgroups() -> Result<(), String> {
     fs::remove_dir(aside).map_err(|error| format!("remove {aside}: {error}"))
 }
 
-/// Mounts a new file system of `kind` over `folder`.
-pub(crate) fn mount_new(kind: &str, folder: &Path) -> Result<(), String> {
+/// Mounts a new file system of `kind` over `directory`.
+pub(crate) fn mount_new(kind: &str, directory: &Path) -> Result<(), String> {
     let data = (kind == "tmpfs").then_some("mode=0755");
-    mount(Some(kind), folder, Some(kind), MsFlags::empty(), data)
-        .map_err(|error| format!("mount {kind} on {}: {error}", folder.display()))
+    mount(Some(kind), directory, Some(kind), MsFlags::empty(), data)
+        .map_err(|error| format!("mount {kind} on {}: {error}", directory.display()))
 }
 
 /// Creates the directories `names` in `parent` by an overlay, so that the machine's `parent` does not change.
 fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
     let upper = format!("/run/.cnm-tests{}", parent.display().to_string().replace('/', "-"));
     let work = format!("{upper}-work");
-    for folder in [&upper, &work] {
-        fs::create_dir(folder).map_err(|error| format!("create {folder}: {error}"))?;
+    for directory in [&upper, &work] {
+        fs::create_dir(directory).map_err(|error| format!("create {directory}: {error}"))?;
     }
     let options = format!("lowerdir={},upperdir={upper},workdir={work}", parent.display());
     let overlay = Some("overlay");
     mount(overlay, parent, overlay, MsFlags::empty(), Some(options.as_str())).map_err(|error| {
-        let folders: Vec<String> = names.iter().map(|name| parent.join(name).display().to_string()).collect();
-        format!("cover {}: {error}; create them with: mkdir {}", parent.display(), folders.join(" "))
+        let directories: Vec<String> = names.iter().map(|name| parent.join(name).display().to_string()).collect();
+        format!("cover {}: {error}; create them with: mkdir {}", parent.display(), directories.join(" "))
     })?;
     for name in names {
         fs::create_dir(parent.join(name)).map_err(|error| format!("create {}/{name}: {error}", parent.display()))?;

@@ -45,7 +45,7 @@ impl Namespace {
             if let Some(root) = root {
                 root.enter()?;
             }
-            mounts::hide_machine_folders()?;
+            mounts::hide_machine_directories()?;
             Ok::<_, String>((own("mnt")?, own("net")?))
         });
         match made.join().unwrap_or_else(|panic| resume_unwind(panic)) {
@@ -256,14 +256,14 @@ impl Namespace {
     /// If it cannot be written.
     #[track_caller]
     pub fn write_file(&self, path: &str, content: impl AsRef<[u8]> + Send) {
-        let folder = path.rsplit_once('/').map_or("/", |(folder, _)| folder);
-        self.enter(|| std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, content)))
+        let directory = path.rsplit_once('/').map_or("/", |(directory, _)| directory);
+        self.enter(|| std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, content)))
             .unwrap_or_else(|error| panic!("write {path}: {error}"));
     }
 
     /// The names in a directory, sorted. Empty if the directory does not exist.
     #[must_use]
-    pub fn list_folder(&self, path: &str) -> Vec<String> {
+    pub fn list_directory(&self, path: &str) -> Vec<String> {
         let mut names: Vec<String> = self.enter(|| {
             let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
             entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()

@@ -12,7 +12,7 @@ const REFERENCE: &str = "/usr/lib/cni";
 /// A directory of plugin executables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plugins {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Plugins {
@@ -21,18 +21,18 @@ impl Plugins {
     #[must_use]
     #[track_caller]
     pub fn under_test() -> Self {
-        static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-        let folder = FOLDER.get_or_init(|| match env::var_os("CNM_TEST_BIN") {
-            Some(folder) if !folder.is_empty() => {
-                let folder = PathBuf::from(folder);
+        static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+        let directory = DIRECTORY.get_or_init(|| match env::var_os("CNM_TEST_BIN") {
+            Some(directory) if !directory.is_empty() => {
+                let directory = PathBuf::from(directory);
                 // Plugins are started in another working directory.
-                folder.canonicalize().unwrap_or_else(|error| {
-                    panic!("CNM_TEST_BIN={}: {error}; build the binaries with: make", folder.display())
+                directory.canonicalize().unwrap_or_else(|error| {
+                    panic!("CNM_TEST_BIN={}: {error}; build the binaries with: make", directory.display())
                 })
             }
             _ => build(),
         });
-        Self { folder: folder.clone() }
+        Self { directory: directory.clone() }
     }
 
     /// The reference plugins of Debian's package containernetworking-plugins.
@@ -46,7 +46,7 @@ impl Plugins {
             Path::new(REFERENCE).join("bridge").exists(),
             "the reference plugins are missing in {REFERENCE}; install them with: apt-get install containernetworking-plugins"
         );
-        Self { folder: REFERENCE.into() }
+        Self { directory: REFERENCE.into() }
     }
 
     /// The newest reference plugins, in the directory `CNM_REFERENCE`.
@@ -56,10 +56,10 @@ impl Plugins {
     #[must_use]
     #[track_caller]
     pub fn newest_reference() -> Self {
-        let folder = env::var_os("CNM_REFERENCE").expect(
-            "CNM_REFERENCE is not set; run `make test-reference`, or set it to a folder with reference plugins",
+        let directory = env::var_os("CNM_REFERENCE").expect(
+            "CNM_REFERENCE is not set; run `make test-reference`, or set it to a directory with reference plugins",
         );
-        Self { folder: folder.into() }
+        Self { directory: directory.into() }
     }
 
     /// The binaries of a released commit, in the directory `CNM_RELEASED`.
@@ -71,7 +71,7 @@ impl Plugins {
     pub fn released(commit: &str) -> Self {
         let releases = env::var_os("CNM_RELEASED")
             .expect("CNM_RELEASED is not set: a test with released binaries belongs in a module `released`, which `make test-slow` runs");
-        Self { folder: Path::new(&releases).join(commit) }
+        Self { directory: Path::new(&releases).join(commit) }
     }
 
     /// Copies the binaries to a directory of a host, as `cargo install` leaves them.
@@ -90,19 +90,19 @@ impl Plugins {
     /// Whether these are the reference plugins.
     #[must_use]
     pub fn is_reference(&self) -> bool {
-        self.folder == Path::new(REFERENCE)
+        self.directory == Path::new(REFERENCE)
     }
 
     /// Whether these are the binaries of a [release](Self::released).
     #[must_use]
     pub fn is_released(&self) -> bool {
-        env::var_os("CNM_RELEASED").is_some_and(|releases| self.folder.parent() == Some(Path::new(&releases)))
+        env::var_os("CNM_RELEASED").is_some_and(|releases| self.directory.parent() == Some(Path::new(&releases)))
     }
 
     /// The directory, for `CNI_PATH`.
     #[must_use]
-    pub fn folder(&self) -> &str {
-        self.folder.to_str().expect("the folder's path is UTF-8")
+    pub fn directory(&self) -> &str {
+        self.directory.to_str().expect("the directory's path is UTF-8")
     }
 
     /// The executable of a plugin.
@@ -112,7 +112,7 @@ impl Plugins {
     #[must_use]
     #[track_caller]
     pub fn program(&self, kind: &str) -> PathBuf {
-        let path = self.folder.join(kind);
+        let path = self.directory.join(kind);
         assert!(path.is_file(), "{} is missing; build it with: make", path.display());
         path
     }
@@ -124,7 +124,7 @@ fn workspace() -> &'static Path {
 
 /// The directory of everything that is built.
 #[must_use]
-pub fn target_folder() -> PathBuf {
+pub fn target_directory() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
@@ -132,17 +132,18 @@ pub fn target_folder() -> PathBuf {
 /// compiles, the others wait for its lock.
 #[track_caller]
 fn build() -> PathBuf {
-    let folder = target_folder().join("dev-bin");
+    let directory = target_directory().join("dev-bin");
     let must = |what: &str, done: std::io::Result<()>| {
-        done.unwrap_or_else(|error| panic!("{what} {}: {error}", folder.display()));
+        done.unwrap_or_else(|error| panic!("{what} {}: {error}", directory.display()));
     };
-    must("create", fs::create_dir_all(&folder));
-    let lock = File::create(folder.join(".lock")).unwrap_or_else(|error| panic!("lock {}: {error}", folder.display()));
+    must("create", fs::create_dir_all(&directory));
+    let lock =
+        File::create(directory.join(".lock")).unwrap_or_else(|error| panic!("lock {}: {error}", directory.display()));
     must("lock", lock.lock());
     let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| format!("process {}", std::process::id()));
-    let mark = folder.join(".built-by");
+    let mark = directory.join(".built-by");
     if fs::read_to_string(&mark).is_ok_and(|text| text == run) {
-        return folder;
+        return directory;
     }
 
     #[expect(clippy::disallowed_methods, reason = "it only builds the binaries")]
@@ -150,5 +151,5 @@ fn build() -> PathBuf {
     let output = output.unwrap_or_else(|error| panic!("cannot start scripts/dev-bin: {error}"));
     assert!(output.status.success(), "scripts/dev-bin failed\n{}", String::from_utf8_lossy(&output.stderr));
     must("mark", fs::write(&mark, run));
-    folder
+    directory
 }

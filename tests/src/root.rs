@@ -7,8 +7,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::{chdir, pivot_root};
 
 use crate::Plugins;
-use crate::mounts::{FOLDERS, mount_new};
-use crate::plugins::target_folder;
+use crate::mounts::{DIRECTORIES, mount_new};
+use crate::plugins::target_directory;
 
 /// Directories of the machine that are visible under the same path in the new root file system. [`Host`](crate::Host)
 /// mounts what must not be shared.
@@ -17,7 +17,7 @@ const SHARED: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// A directory that becomes the root file system of hosts. They cannot change it: what they write is deleted with them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Root {
@@ -65,9 +65,13 @@ impl Root {
 
     #[track_caller]
     fn debian(release: &str) -> Self {
-        let folder = target_folder().join(format!("debian-{release}"));
-        assert!(folder.is_dir(), "{} is missing; create it with: scripts/debian-root {release}", folder.display());
-        Self { folder }
+        let directory = target_directory().join(format!("debian-{release}"));
+        assert!(
+            directory.is_dir(),
+            "{} is missing; create it with: scripts/debian-root {release}",
+            directory.display()
+        );
+        Self { directory }
     }
 
     /// Makes it the root file system of the calling thread's new mount namespace.
@@ -80,32 +84,35 @@ impl Root {
             .map_err(|error| format!("make mounts private: {error}"))?;
         mount_new("tmpfs", Path::new("/run"))?;
         let [changes, work, root] = ["/run/changes", "/run/work", "/run/root"].map(Path::new);
-        for folder in [changes, work, root] {
-            create(folder)?;
+        for directory in [changes, work, root] {
+            create(directory)?;
         }
         let options =
-            format!("lowerdir={},upperdir={},workdir={}", self.folder.display(), changes.display(), work.display());
+            format!("lowerdir={},upperdir={},workdir={}", self.directory.display(), changes.display(), work.display());
         mount(Some("overlay"), root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
-            .map_err(|error| format!("mount {} as overlay: {error}", self.folder.display()))?;
+            .map_err(|error| format!("mount {} as overlay: {error}", self.directory.display()))?;
         let plugins = Plugins::under_test();
-        let shared = SHARED.map(PathBuf::from).into_iter().chain([env::temp_dir(), plugins.folder().into()]);
-        for folder in shared {
-            let inside = root.join(folder.strip_prefix("/").map_err(|error| format!("{}: {error}", folder.display()))?);
+        let shared = SHARED.map(PathBuf::from).into_iter().chain([env::temp_dir(), plugins.directory().into()]);
+        for directory in shared {
+            let inside =
+                root.join(directory.strip_prefix("/").map_err(|error| format!("{}: {error}", directory.display()))?);
             create(&inside)?;
-            mount(Some(&folder), &inside, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)
-                .map_err(|error| format!("mount {} in the new root folder: {error}", folder.display()))?;
+            mount(Some(&directory), &inside, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)
+                .map_err(|error| format!("mount {} in the new root directory: {error}", directory.display()))?;
         }
-        for (parent, names) in FOLDERS {
+        for (parent, names) in DIRECTORIES {
             for name in *names {
                 create(&root.join(parent.trim_start_matches('/')).join(name))?;
             }
         }
-        chdir(root).and_then(|()| pivot_root(".", ".")).map_err(|error| format!("change the root folder: {error}"))?;
+        chdir(root)
+            .and_then(|()| pivot_root(".", "."))
+            .map_err(|error| format!("change the root directory: {error}"))?;
         // The old root file system is mounted over the new one.
-        umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the old root folder: {error}"))
+        umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the old root directory: {error}"))
     }
 }
 
-fn create(folder: &Path) -> Result<(), String> {
-    fs::create_dir_all(folder).map_err(|error| format!("create {}: {error}", folder.display()))
+fn create(directory: &Path) -> Result<(), String> {
+    fs::create_dir_all(directory).map_err(|error| format!("create {}: {error}", directory.display()))
 }

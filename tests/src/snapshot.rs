@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{Namespace, Route};
 
 /// Directories whose files belong to the state.
-const FOLDERS: &[&str] = &["/var/lib/cni", "/run", "/etc/cni"];
+const DIRECTORIES: &[&str] = &["/var/lib/cni", "/run", "/etc/cni"];
 
 /// Paths that do not belong to the state: mount points of sandboxes, lock files, and files of the harness.
 const NOT_STATE: &[&str] = &[
@@ -46,8 +46,8 @@ impl Snapshot {
         if let Some(host) = namespaces.first() {
             state.extend(host.enter(|| {
                 let mut files = BTreeMap::new();
-                for folder in FOLDERS {
-                    walk(Path::new(folder), &mut files);
+                for directory in DIRECTORIES {
+                    walk(Path::new(directory), &mut files);
                 }
                 files
             }));

@@ -66,8 +66,8 @@ impl Namespace {
             };
             keep("/proc/sys/net/ipv4/ip_forward".into());
             for family in ["ipv4", "ipv6"] {
-                let folder = format!("/proc/sys/net/{family}/conf");
-                for interface in fs::read_dir(&folder).into_iter().flatten().flatten() {
+                let directory = format!("/proc/sys/net/{family}/conf");
+                for interface in fs::read_dir(&directory).into_iter().flatten().flatten() {
                     for key in fs::read_dir(interface.path()).into_iter().flatten().flatten() {
                         keep(key.path().to_string_lossy().into_owned());
                     }

@@ -35,7 +35,7 @@ impl<'a> Watcher<'a> {
     /// Starts it, and waits until it has checked all containers once. `networks` is `NETCONFPATH`.
     #[must_use]
     pub fn start(host: &'a Host, networks: &str) -> Self {
-        let directory = host.plugins().folder();
+        let directory = host.plugins().directory();
         let command =
             format!("NETCONFPATH={networks} CNI_PATH={directory} exec {directory}/cnm repair --watch 2>{LOG}");
         host.write_file(LOG, "");

@@ -20,13 +20,13 @@ fn candidate() -> Candidate {
 
 fn candidate_for(network: Network) -> Candidate {
     let path = match std::env::var_os("CNM_TEST_BIN") {
-        Some(folder) if !folder.is_empty() => PathBuf::from(folder),
+        Some(directory) if !directory.is_empty() => PathBuf::from(directory),
         _ => Path::new(env!("CARGO_MANIFEST_DIR")).join("../bin"),
     };
     let program = path.join("bridge");
     assert!(program.is_file(), "{} is missing; build it with: make", program.display());
     // Plugins are started in another working directory.
-    let path = path.canonicalize().expect("a folder that has files has a path");
+    let path = path.canonicalize().expect("a directory that has files has a path");
     let implementation =
         if path == Path::new("/usr/lib/cni") { Implementation::Reference } else { Implementation::Ours };
     Candidate { implementation, path, network }
@@ -83,6 +83,6 @@ fn no_verb_needs_four_megabytes_of_memory() {
 
 #[test]
 fn all_plugins_together_are_smaller_than_four_megabytes() {
-    let size = counts::size("plugins under test", &candidate().path).expect("the folder can be read");
+    let size = counts::size("plugins under test", &candidate().path).expect("the directory can be read");
     assert!(size.bytes < SIZE_LIMIT, "{} are {} bytes, the limit is {SIZE_LIMIT}", size.names, size.bytes);
 }

@@ -33,27 +33,27 @@ const CONTAINER_ID: &str = "c0ffee";
 /// `CNI_NETNS` of all cases.
 const NETNS: &str = "/run/netns/web1";
 
-/// Compares the descriptions of a driver with the files in `folder`, and checks its list of keys. `host` answers the
+/// Compares the descriptions of a driver with the files in `directory`, and checks its list of keys. `host` answers the
 /// driver's questions about interfaces and routes.
 ///
 /// # Panics
 /// If a description differs, or there are less than `min_cases`.
-pub fn compare_driver<D: Driver>(folder: &Path, min_cases: usize, host: &dyn Host) {
-    compare(folder, min_cases, &|case| describe_driver::<D>(case, host));
+pub fn compare_driver<D: Driver>(directory: &Path, min_cases: usize, host: &dyn Host) {
+    compare(directory, min_cases, &|case| describe_driver::<D>(case, host));
     let context = context(host);
-    check_keys(folder, D::KEYS, &|request| D::parse(request, &context).map(drop));
+    check_keys(directory, D::KEYS, &|request| D::parse(request, &context).map(drop));
 }
 
-/// Compares the descriptions of a chained plugin with the files in `folder`, and checks its list of keys.
+/// Compares the descriptions of a chained plugin with the files in `directory`, and checks its list of keys.
 ///
 /// # Panics
 /// If a description differs, or there are less than `min_cases`.
-pub fn compare_chained_plugin<C: Chained>(folder: &Path, min_cases: usize) {
-    compare(folder, min_cases, &|case| describe_chained_plugin::<C>(case));
+pub fn compare_chained_plugin<C: Chained>(directory: &Path, min_cases: usize) {
+    compare(directory, min_cases, &|case| describe_chained_plugin::<C>(case));
     let mut kernel = FakeKernel::without_sandbox();
     let host = RefCell::new(&mut kernel);
     let context = context(&host);
-    check_keys(folder, C::KEYS, &|request| C::parse(request, &context).map(drop));
+    check_keys(directory, C::KEYS, &|request| C::parse(request, &context).map(drop));
 }
 
 /// Checks that DEL and GC accept the invalid configurations of these `cases`, and ADD and STATUS reject them. The
@@ -61,14 +61,14 @@ pub fn compare_chained_plugin<C: Chained>(folder: &Path, min_cases: usize) {
 ///
 /// # Panics
 /// If a command does not accept or reject a configuration.
-pub fn del_accepts_invalid_configurations<C: Chained>(folder: &Path, cases: &[&str], host: &dyn Host) {
+pub fn del_accepts_invalid_configurations<C: Chained>(directory: &Path, cases: &[&str], host: &dyn Host) {
     assert!(!cases.is_empty(), "no cases");
     let context = context(host);
     for case in cases {
         for (command, accepts) in
             [(Command::Add, false), (Command::Del, true), (Command::Gc, true), (Command::Status, false)]
         {
-            let parsed = C::parse(&request(&folder.join(case), command), &context);
+            let parsed = C::parse(&request(&directory.join(case), command), &context);
             assert_eq!(parsed.is_ok(), accepts, "{case}: {command}");
         }
     }
@@ -76,9 +76,9 @@ pub fn del_accepts_invalid_configurations<C: Chained>(folder: &Path, cases: &[&s
 
 /// Checks that a plugin's list of keys has all keys of the cases, and only keys that the plugin reads. It reads a key
 /// if `parse` rejects `[7]` as its value, because no key has this type.
-fn check_keys(folder: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(), cni::Error>) {
+fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(), cni::Error>) {
     let mut unread = keys.to_vec();
-    for case in fs::read_dir(folder).unwrap() {
+    for case in fs::read_dir(directory).unwrap() {
         let request = request(&case.unwrap().path(), Command::Add);
         for (written, _) in request.conf().entries().unwrap() {
             let listed = keys.iter().chain(COMMON_KEYS).any(|key| same_key(written, key));
@@ -101,10 +101,10 @@ fn check_keys(folder: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(
 }
 
 /// Compares the result of `describe` for each case with the expected file, or writes the files.
-fn compare(folder: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Result<String, cni::Error>) {
-    let mut cases: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+fn compare(directory: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Result<String, cni::Error>) {
+    let mut cases: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     cases.sort();
-    assert!(cases.len() >= min_cases, "only {} cases in {}", cases.len(), folder.display());
+    assert!(cases.len() >= min_cases, "only {} cases in {}", cases.len(), directory.display());
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut wrong = String::new();
     for case in cases {

@@ -332,20 +332,20 @@ impl<K: LockableKernel> LockableKernel for FaultyKernel<K> {
 }
 
 impl<K: Kernel> StateFiles for FaultyKernel<K> {
-    fn read(&mut self, folder: &str, name: &str) -> Result<Option<String>, KernelError> {
-        self.call(format!("read {folder}/{name}"), |inner| inner.state_files().read(folder, name))
+    fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError> {
+        self.call(format!("read {directory}/{name}"), |inner| inner.state_files().read(directory, name))
     }
 
-    fn write(&mut self, folder: &str, name: &str, text: &str) -> Result<(), KernelError> {
-        self.call(format!("write {folder}/{name}"), |inner| inner.state_files().write(folder, name, text))
+    fn write(&mut self, directory: &str, name: &str, text: &str) -> Result<(), KernelError> {
+        self.call(format!("write {directory}/{name}"), |inner| inner.state_files().write(directory, name, text))
     }
 
-    fn remove(&mut self, folder: &str, name: &str) -> Result<(), KernelError> {
-        self.call(format!("remove {folder}/{name}"), |inner| inner.state_files().remove(folder, name))
+    fn remove(&mut self, directory: &str, name: &str) -> Result<(), KernelError> {
+        self.call(format!("remove {directory}/{name}"), |inner| inner.state_files().remove(directory, name))
     }
 
-    fn list(&mut self, folder: &str) -> Result<Vec<String>, KernelError> {
-        self.call(format!("list {folder}"), |inner| inner.state_files().list(folder))
+    fn list(&mut self, directory: &str) -> Result<Vec<String>, KernelError> {
+        self.call(format!("list {directory}"), |inner| inner.state_files().list(directory))
     }
 }
 

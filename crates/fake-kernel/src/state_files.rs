@@ -11,26 +11,26 @@ pub struct FakeStateFiles(BTreeMap<(String, String), String>);
 impl FakeStateFiles {
     /// One line for each file, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|((folder, name), text)| format!("state file {folder}/{name} {text:?}"))
+        self.0.iter().map(|((directory, name), text)| format!("state file {directory}/{name} {text:?}"))
     }
 }
 
 impl StateFiles for FakeStateFiles {
-    fn read(&mut self, folder: &str, name: &str) -> Result<Option<String>, KernelError> {
-        Ok(self.0.get(&(folder.to_owned(), name.to_owned())).cloned())
+    fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError> {
+        Ok(self.0.get(&(directory.to_owned(), name.to_owned())).cloned())
     }
 
-    fn write(&mut self, folder: &str, name: &str, text: &str) -> Result<(), KernelError> {
-        self.0.insert((folder.to_owned(), name.to_owned()), text.to_owned());
+    fn write(&mut self, directory: &str, name: &str, text: &str) -> Result<(), KernelError> {
+        self.0.insert((directory.to_owned(), name.to_owned()), text.to_owned());
         Ok(())
     }
 
-    fn remove(&mut self, folder: &str, name: &str) -> Result<(), KernelError> {
-        self.0.remove(&(folder.to_owned(), name.to_owned()));
+    fn remove(&mut self, directory: &str, name: &str) -> Result<(), KernelError> {
+        self.0.remove(&(directory.to_owned(), name.to_owned()));
         Ok(())
     }
 
-    fn list(&mut self, folder: &str) -> Result<Vec<String>, KernelError> {
-        Ok(self.0.keys().filter(|(at, _)| at == folder).map(|(_, name)| name.clone()).collect())
+    fn list(&mut self, directory: &str) -> Result<Vec<String>, KernelError> {
+        Ok(self.0.keys().filter(|(at, _)| at == directory).map(|(_, name)| name.clone()).collect())
     }
 }

@@ -81,7 +81,7 @@ impl NetworkConfig {
         }
         if plugins.is_empty() {
             return Err(Error::config(format!(
-                "no plugins: add them to the list \"plugins\", or to the folder {name}"
+                "no plugins: add them to the list \"plugins\", or to the directory {name}"
             )));
         }
 

@@ -18,14 +18,14 @@ use system::file::{self, Access, Durability, file_names};
 pub(crate) struct HostStateFiles;
 
 /// The path of a new file before it replaces an older one.
-fn temporary_path(folder: &str, name: &str) -> PathBuf {
-    Path::new(folder).join(format!(".{name}.new"))
+fn temporary_path(directory: &str, name: &str) -> PathBuf {
+    Path::new(directory).join(format!(".{name}.new"))
 }
 
 /// Writes a file without a name (`O_TMPFILE`) and links it to `path`. If the process is killed before that, nothing is
 /// left.
-fn write_then_link(folder: &str, path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
+fn write_then_link(directory: &str, path: &Path, text: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(directory)?;
     file.write_all(text.as_bytes())?;
     let nameless = format!("/proc/self/fd/{}", file.as_raw_fd());
     Ok(linkat(nix::fcntl::AT_FDCWD, nameless.as_str(), nix::fcntl::AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW)?)
@@ -33,17 +33,17 @@ fn write_then_link(folder: &str, path: &Path, text: &str) -> io::Result<()> {
 
 /// Writes a file with a temporary name and renames it. Needed if the file system has no `O_TMPFILE`, and to replace an
 /// older file, which linkat(2) cannot do.
-fn write_then_rename(folder: &str, name: &str, path: &Path, text: &str) -> io::Result<()> {
-    file::replace(path, &temporary_path(folder, name), text.as_bytes(), Access::Private, Durability::Volatile)
+fn write_then_rename(directory: &str, name: &str, path: &Path, text: &str) -> io::Result<()> {
+    file::replace(path, &temporary_path(directory, name), text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
-fn write_file(folder: &str, name: &str, text: &str) -> io::Result<()> {
-    let path = Path::new(folder).join(name);
-    write_then_link(folder, &path, text).or_else(|error| {
+fn write_file(directory: &str, name: &str, text: &str) -> io::Result<()> {
+    let path = Path::new(directory).join(name);
+    write_then_link(directory, &path, text).or_else(|error| {
         if error.kind() == io::ErrorKind::NotFound {
-            file::create_directory(Path::new(folder), Access::Private, Durability::Volatile)?;
+            file::create_directory(Path::new(directory), Access::Private, Durability::Volatile)?;
         }
-        write_then_link(folder, &path, text).or_else(|_| write_then_rename(folder, name, &path, text))
+        write_then_link(directory, &path, text).or_else(|_| write_then_rename(directory, name, &path, text))
     })
 }
 
@@ -52,27 +52,27 @@ fn is_missing(error: &io::Error) -> bool {
 }
 
 impl StateFiles for HostStateFiles {
-    fn read(&mut self, folder: &str, name: &str) -> Result<Option<String>, KernelError> {
-        match fs::read(Path::new(folder).join(name)) {
+    fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError> {
+        match fs::read(Path::new(directory).join(name)) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
             Err(error) if is_missing(&error) => Ok(None),
-            Err(error) => Err(KernelError::io(format!("read {folder}/{name}"), &error)),
+            Err(error) => Err(KernelError::io(format!("read {directory}/{name}"), &error)),
         }
     }
 
-    fn write(&mut self, folder: &str, name: &str, text: &str) -> Result<(), KernelError> {
-        write_file(folder, name, text).map_err(|error| KernelError::io(format!("write {folder}/{name}"), &error))
+    fn write(&mut self, directory: &str, name: &str, text: &str) -> Result<(), KernelError> {
+        write_file(directory, name, text).map_err(|error| KernelError::io(format!("write {directory}/{name}"), &error))
     }
 
-    fn remove(&mut self, folder: &str, name: &str) -> Result<(), KernelError> {
-        let removed =
-            file::remove(&temporary_path(folder, name)).and_then(|()| file::remove(&Path::new(folder).join(name)));
-        removed.map_err(|error| KernelError::io(format!("remove {folder}/{name}"), &error))
+    fn remove(&mut self, directory: &str, name: &str) -> Result<(), KernelError> {
+        let removed = file::remove(&temporary_path(directory, name))
+            .and_then(|()| file::remove(&Path::new(directory).join(name)));
+        removed.map_err(|error| KernelError::io(format!("remove {directory}/{name}"), &error))
     }
 
-    fn list(&mut self, folder: &str) -> Result<Vec<String>, KernelError> {
-        let names = file_names(Path::new(folder));
-        let mut names = names.map_err(|error| KernelError::io(format!("list {folder}"), &error))?;
+    fn list(&mut self, directory: &str) -> Result<Vec<String>, KernelError> {
+        let names = file_names(Path::new(directory));
+        let mut names = names.map_err(|error| KernelError::io(format!("list {directory}"), &error))?;
         // Temporary files begin with a dot.
         names.retain(|name| !name.starts_with('.'));
         Ok(names)
@@ -86,24 +86,24 @@ mod tests {
     #[test]
     fn a_file_is_written_replaced_and_removed() {
         let root = std::env::temp_dir().join(format!("cnm-state-files-{}", std::process::id()));
-        let folder = root.join("new/folder");
-        let folder = folder.to_str().unwrap();
+        let directory = root.join("new/directory");
+        let directory = directory.to_str().unwrap();
         let mut files = HostStateFiles;
-        assert_eq!(files.read(folder, "one"), Ok(None));
-        assert_eq!(files.list(folder), Ok(Vec::new()));
-        files.remove(folder, "one").unwrap();
+        assert_eq!(files.read(directory, "one"), Ok(None));
+        assert_eq!(files.list(directory), Ok(Vec::new()));
+        files.remove(directory, "one").unwrap();
         for text in ["first", "second, longer", "3"] {
-            files.write(folder, "one", text).unwrap();
-            assert_eq!(files.read(folder, "one"), Ok(Some(text.to_owned())));
-            assert_eq!(files.list(folder), Ok(vec!["one".to_owned()]));
-            assert_eq!(fs::read_dir(folder).unwrap().count(), 1);
+            files.write(directory, "one", text).unwrap();
+            assert_eq!(files.read(directory, "one"), Ok(Some(text.to_owned())));
+            assert_eq!(files.list(directory), Ok(vec!["one".to_owned()]));
+            assert_eq!(fs::read_dir(directory).unwrap().count(), 1);
         }
-        files.remove(folder, "one").unwrap();
-        assert_eq!(files.read(folder, "one"), Ok(None));
-        assert_eq!(fs::read_dir(folder).unwrap().count(), 0);
+        files.remove(directory, "one").unwrap();
+        assert_eq!(files.read(directory, "one"), Ok(None));
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
         let file = root.join("file");
         fs::write(&file, "").unwrap();
-        assert!(files.write(file.to_str().unwrap(), "one", "x").is_err(), "the folder is a file");
+        assert!(files.write(file.to_str().unwrap(), "one", "x").is_err(), "the directory is a file");
         fs::remove_dir_all(root).unwrap();
     }
 }

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_lead_out_of_the_folder_are_refused() {
+    fn keys_that_lead_out_of_the_directory_are_refused() {
         for key in ["../etc/passwd", "net//ipv4", "", "net/./ipv4"] {
             assert_eq!(read_file(key).unwrap_err().kind(), io::ErrorKind::InvalidInput, "{key}");
         }

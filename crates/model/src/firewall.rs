@@ -167,9 +167,9 @@ pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 
 /// Where `overlay-agent` saves what must survive a restart. `VNI.json` has this host's parts of a network's subnets.
-pub const OVERLAY_AGENT_FOLDER: &str = "/var/lib/cni/overlay-agent";
+pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
-/// Where `overlay-agent` keeps the files that it cannot write to [`OVERLAY_AGENT_FOLDER`]. They are newer than those.
+/// Where `overlay-agent` keeps the files that it cannot write to [`OVERLAY_AGENT_DIRECTORY`]. They are newer than those.
 pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";
 
 /// The program that finds the hosts and containers of an overlay.

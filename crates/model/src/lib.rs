@@ -52,8 +52,8 @@ pub use driver::{
 };
 pub use family::Family;
 pub use firewall::{
-    ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_FALLBACK,
-    OVERLAY_AGENT_FOLDER, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
+    ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_DIRECTORY,
+    OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
 };
 pub use forwarding::{Forwarding, ForwardingBackend, Ingress};
 pub use host::Host;

@@ -22,7 +22,7 @@ pub struct Tuning {
     /// The new settings of the link.
     pub attributes: Attributes,
     /// The directory with the files of previous settings.
-    pub folder: String,
+    pub directory: String,
 }
 
 /// Settings of a link. Those that are `None` are not changed.

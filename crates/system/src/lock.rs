@@ -27,7 +27,7 @@ const DNS_LOCK: &str = "/run/cnm-dns.lock";
 /// The files of all locks.
 pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_LOCK];
 /// The directory of the files if `/run` is read-only.
-const OTHER_FOLDER: &str = "/var/lib/cni/";
+const OTHER_DIRECTORY: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
 /// error that names the holder.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
@@ -165,10 +165,10 @@ fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
     let opened = options.open(path);
-    let other = path.replacen("/run/", OTHER_FOLDER, 1);
+    let other = path.replacen("/run/", OTHER_DIRECTORY, 1);
     if let Err(error) = &opened
         && error.kind() == io::ErrorKind::ReadOnlyFilesystem
-        && let Ok(file) = fs::create_dir_all(OTHER_FOLDER).and_then(|()| options.open(&other))
+        && let Ok(file) = fs::create_dir_all(OTHER_DIRECTORY).and_then(|()| options.open(&other))
     {
         eprintln!("warning: /run is read-only; the lock is {other}, which plugins that can write to /run do not see");
         return Ok(file);
@@ -250,8 +250,8 @@ mod tests {
     /// `overlay-agent` runs for months, and needs the lock of the DNS server again and again.
     #[test]
     fn a_process_waits_again_after_it_has_got_a_lock() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lock");
         TIMED_OUT.store(true, Ordering::Relaxed);
         open_and_lock(path.to_str().unwrap(), Lock::File(LockMode::Exclusive)).unwrap();
         assert!(!TIMED_OUT.load(Ordering::Relaxed));

@@ -15,15 +15,15 @@ const LIMITS: Limits = Limits { output: 256 << 20, time: Some(Duration::from_sec
 
 /// Where programs for administrators are, which users often do not have in `PATH`, and the programs that podman runs.
 /// It has the format of `PATH`.
-const USUAL_FOLDERS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
+const USUAL_DIRECTORIES: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
     /usr/local/libexec/podman:/usr/local/lib/podman:/usr/libexec/podman:/usr/lib/podman";
 
-/// Searches the directories in `PATH`, then [`USUAL_FOLDERS`].
+/// Searches the directories in `PATH`, then [`USUAL_DIRECTORIES`].
 fn search(path: &OsStr, name: &str) -> Option<PathBuf> {
     std::env::split_paths(path)
-        .chain(std::env::split_paths(USUAL_FOLDERS))
-        .filter(|folder| folder.is_absolute())
-        .map(|folder| folder.join(name))
+        .chain(std::env::split_paths(USUAL_DIRECTORIES))
+        .filter(|directory| directory.is_absolute())
+        .map(|directory| directory.join(name))
         .find(|file| file.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0))
 }
 
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_and_files_that_cannot_be_executed_are_no_programs() {
+    fn directories_and_files_that_cannot_be_executed_are_no_programs() {
         assert_eq!(search(OsStr::new("/usr"), "bin"), None);
         assert_eq!(search(OsStr::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), "lib.rs"), None);
     }

@@ -20,7 +20,7 @@ const HELP: &str = "\
 dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
   -socketpath PATH      its socket, /run/cni/dhcp.sock by default; \"daemonSocketPath\" of the networks must be the same.
                         systemd can pass the socket, too
-  -hostprefix PATH      folder with the files of the host, if it runs in a container
+  -hostprefix PATH      directory with the files of the host, if it runs in a container
   -pidfile PATH         file for its process id
   -timeout TIME         how long it waits for the answer to a request, 10s by default
   -resendmax TIME       the longest pause before a message is sent again, 62s by default

@@ -13,7 +13,7 @@ use system::running::RunningProcess;
 use system::socket::{self, Framing};
 
 use crate::protocol::DaemonRequest;
-use crate::socket::{leases_folder, lock, log_file};
+use crate::socket::{leases_directory, lock, log_file};
 
 /// How long the daemon may need for a response. Its own timeout is shorter, unless its arguments say something else.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
@@ -54,7 +54,7 @@ impl DaemonClient<'_> {
     /// Whether there may be a lease: the daemon runs, or has left a file.
     pub(crate) fn may_have_leases(&self) -> bool {
         UnixStream::connect(self.socket).is_ok()
-            || fs::read_dir(leases_folder(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
+            || fs::read_dir(leases_directory(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
     }
 
     /// Connects to the daemon. Starts it if it does not run.
@@ -63,8 +63,8 @@ impl DaemonClient<'_> {
             Err(error) if is_absent(&error) => {}
             other => return other,
         }
-        if let Some(folder) = self.socket.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = self.socket.parent() {
+            fs::create_dir_all(directory)?;
         }
         let _lock = lock(self.socket)?;
         match UnixStream::connect(self.socket) {
@@ -77,7 +77,7 @@ impl DaemonClient<'_> {
     /// Starts the daemon in the background.
     fn start(&self) -> io::Result<()> {
         let program =
-            self.path.split(':').map(|folder| Path::new(folder).join("dhcp")).find(|program| program.is_file());
+            self.path.split(':').map(|directory| Path::new(directory).join("dhcp")).find(|program| program.is_file());
         let program = program.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "CNI_PATH has no plugin dhcp"))?;
         start_daemon(&program, self.socket)
     }
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn the_reference_plugin_s_daemon_is_recognised() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("dhcp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("dhcp.sock");
         let listener = socket::listen(&socket, socket::Replace::IfStale).unwrap();
         let server = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();

@@ -14,7 +14,7 @@ pub(crate) fn log_file(socket: &Path) -> PathBuf {
 }
 
 /// The directory with the files of the leases.
-pub(crate) fn leases_folder(socket: &Path) -> PathBuf {
+pub(crate) fn leases_directory(socket: &Path) -> PathBuf {
     beside(socket, ".leases")
 }
 
@@ -33,8 +33,8 @@ pub(crate) fn lock(socket: &Path) -> io::Result<File> {
 
 /// Creates the socket and its directory. A socket that an ended process has left is replaced.
 pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     socket::listen(path, Replace::IfStale)
 }

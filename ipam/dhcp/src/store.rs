@@ -10,14 +10,14 @@ use system::file::{self, Access, Durability};
 use system::log;
 
 use crate::lease::{Attachment, Lease};
-use crate::socket::leases_folder;
+use crate::socket::leases_directory;
 
 /// The extension of a file until it is complete.
 const TEMPORARY: &str = "new";
 
 /// The path of an attachment's file.
 pub(crate) fn path(socket: &Path, attachment: &Attachment) -> PathBuf {
-    leases_folder(socket).join(attachment.file_name())
+    leases_directory(socket).join(attachment.file_name())
 }
 
 fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
@@ -35,7 +35,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
 
 /// Reads all leases. A damaged file is logged and stays, so that CHECK can name it; REPAIR replaces it.
 pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
-    let directory = leases_folder(socket);
+    let directory = leases_directory(socket);
     let names =
         file::file_names(&directory).inspect_err(|error| log::warn(format!("{}: {error}", directory.display())));
 

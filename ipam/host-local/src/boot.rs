@@ -21,7 +21,7 @@ pub(crate) struct Boot {
     /// Nanoseconds since 1970.
     pub(crate) time: i64,
     /// Directories that may be a tmpfs which was mounted at boot. The first one that is a tmpfs counts.
-    folders: &'static [&'static str],
+    directories: &'static [&'static str],
 }
 
 impl Boot {
@@ -30,13 +30,13 @@ impl Boot {
         // In this order: if the process is paused in between, the boot seems to be earlier, which is safe.
         let now = wall_clock();
         // In a container, /run may be on the disk, but not /dev.
-        Self { time: now.saturating_sub(read(ClockId::CLOCK_BOOTTIME)), folders: &["/run", "/dev"] }
+        Self { time: now.saturating_sub(read(ClockId::CLOCK_BOOTTIME)), directories: &["/run", "/dev"] }
     }
 
     /// A boot at a given time.
     #[cfg(test)]
     pub(crate) fn at(time: i64) -> Self {
-        Self { time, folders: &[] }
+        Self { time, directories: &[] }
     }
 
     /// Whether a boot time that was calculated earlier is that of this boot.
@@ -52,19 +52,19 @@ impl Boot {
     ///
     /// It reads a directory, so use it only if all reservations are read, too.
     pub(crate) fn oldest_file_time(&self) -> i64 {
-        let oldest = self.folders.iter().find_map(|path| oldest_change(Path::new(path)));
+        let oldest = self.directories.iter().find_map(|path| oldest_change(Path::new(path)));
         oldest.map_or(self.time, |time| time.min(self.time)).saturating_sub(TIMESTAMP_TOLERANCE)
     }
 }
 
 /// The oldest change time of the files in a tmpfs. `None` on other file systems, whose files may be from before the
 /// boot.
-fn oldest_change(folder: &Path) -> Option<i64> {
-    if statfs(folder).ok()?.filesystem_type() != TMPFS_MAGIC {
+fn oldest_change(directory: &Path) -> Option<i64> {
+    if statfs(directory).ok()?.filesystem_type() != TMPFS_MAGIC {
         return None;
     }
-    let device = fs::metadata(folder).ok()?.dev();
-    let files = fs::read_dir(folder).ok()?.take(4096).filter_map(|entry| entry.ok()?.metadata().ok());
+    let device = fs::metadata(directory).ok()?.dev();
+    let files = fs::read_dir(directory).ok()?.take(4096).filter_map(|entry| entry.ok()?.metadata().ok());
     // Other file systems may be mounted in it.
     files.filter(|file| file.dev() == device).map(|file| nanoseconds(file.ctime(), file.ctime_nsec())).min()
 }

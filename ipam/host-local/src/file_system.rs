@@ -47,7 +47,7 @@ pub(crate) trait FileSystem {
     }
 
     /// Creates a directory and its parents.
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
     }
 
@@ -122,8 +122,8 @@ pub(crate) trait FileSystem {
     }
 
     /// Calls `each` with every name in a directory that is valid UTF-8.
-    fn list(&self, folder: &Path, each: &mut dyn FnMut(&str)) -> io::Result<()> {
-        for entry in fs::read_dir(folder)? {
+    fn list(&self, directory: &Path, each: &mut dyn FnMut(&str)) -> io::Result<()> {
+        for entry in fs::read_dir(directory)? {
             if let Some(name) = entry?.file_name().to_str() {
                 each(name);
             }

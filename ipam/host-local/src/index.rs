@@ -67,16 +67,16 @@ impl<'a, F: FileSystem> Index<'a, F> {
         index
     }
 
-    /// Opens the index, if it describes `folder` as it is now and was written since the last boot.
-    pub(crate) fn open(files: &'a F, path: &Path, folder: &Stat, boot: &Boot) -> Option<Self> {
+    /// Opens the index, if it describes `directory` as it is now and was written since the last boot.
+    pub(crate) fn open(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<Self> {
         let file = files.open_to_update(path).ok()?;
         let [[device, inode], [modified, booted], [oldest, built], [VERSION, page_count]] =
             read_page(files, &file, 0)?[..]
         else {
             return None;
         };
-        let described = Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*folder };
-        (described == *folder && boot.is_at(booted as i64)).then(|| Self {
+        let described = Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory };
+        (described == *directory && boot.is_at(booted as i64)).then(|| Self {
             files,
             file: Some(file),
             pages: BTreeMap::new(),
@@ -88,9 +88,9 @@ impl<'a, F: FileSystem> Index<'a, F> {
         })
     }
 
-    /// Writes the pages that are in memory. The directory must already have the modification time `folder.modified`:
+    /// Writes the pages that are in memory. The directory must already have the modification time `directory.modified`:
     /// the old header is then invalid, so it does no harm if this process is killed in between.
-    pub(crate) fn write(&self, path: &Path, folder: &Stat, boot: &Boot) -> io::Result<()> {
+    pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
             None => &self.files.create(path)?,
@@ -99,8 +99,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
             write_page(self.files, file, *number, entries)?;
         }
         let header = [
-            [folder.device.into(), folder.inode.into()],
-            [folder.modified as u128, boot.time as u128],
+            [directory.device.into(), directory.inode.into()],
+            [directory.modified as u128, boot.time as u128],
             [self.oldest as u128, self.built as u128],
             [VERSION, self.page_count.into()],
         ];
@@ -235,21 +235,21 @@ mod tests {
     use crate::file_system::HostFiles;
 
     #[test]
-    fn it_is_used_only_for_the_same_state_of_the_folder_and_the_same_boot() {
-        let data = tempfile::tempdir().expect("a folder");
+    fn it_is_used_only_for_the_same_state_of_the_directory_and_the_same_boot() {
+        let data = tempfile::tempdir().expect("a directory");
         let path = data.path().join("index");
-        let folder = Stat { device: 1, inode: 2, modified: 3, links: 2 };
+        let directory = Stat { device: 1, inode: 2, modified: 3, links: 2 };
         let boot = Boot::at(1_000_000_000);
         let address = Address::from_file_name("10.7.0.2").expect("an address");
         let index = Index::new(&HostFiles, &[(address, "a\r\neth0".into())], 4);
-        index.write(&path, &folder, &boot).expect("written");
-        let open = |folder, boot| Index::open(&HostFiles, &path, &folder, &boot);
-        let mut same = open(folder, boot).expect("the same folder");
+        index.write(&path, &directory, &boot).expect("written");
+        let open = |directory, boot| Index::open(&HostFiles, &path, &directory, &boot);
+        let mut same = open(directory, boot).expect("the same directory");
         assert_eq!((same.oldest, same.find("a"), same.find("b")), (4, vec![address], vec![]));
-        assert!(open(Stat { modified: 4, ..folder }, boot).is_none());
-        assert!(open(Stat { inode: 9, ..folder }, boot).is_none());
-        assert!(open(Stat { device: 9, ..folder }, boot).is_none());
-        assert!(open(folder, Boot::at(9_000_000_000)).is_none());
+        assert!(open(Stat { modified: 4, ..directory }, boot).is_none());
+        assert!(open(Stat { inode: 9, ..directory }, boot).is_none());
+        assert!(open(Stat { device: 9, ..directory }, boot).is_none());
+        assert!(open(directory, Boot::at(9_000_000_000)).is_none());
     }
 
     proptest! {

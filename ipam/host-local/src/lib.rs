@@ -51,7 +51,7 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
         _ => Ok(()),
     };
     delete(&paths.index, fs::remove_file(&paths.index))?;
-    delete(&paths.folder, fs::remove_dir_all(&paths.folder))
+    delete(&paths.directory, fs::remove_dir_all(&paths.directory))
 }
 
 /// The id of the container for which an address of a network is reserved. `None` if it is free, or an administrator has
@@ -78,7 +78,7 @@ pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
             .and_then(|file| file.modified())
             .is_ok_and(|written| written.elapsed().is_ok_and(|age| age < time))
     };
-    let recent = fs::read_dir(&paths.folder).into_iter().flatten().flatten().filter(is_recent);
+    let recent = fs::read_dir(&paths.directory).into_iter().flatten().flatten().filter(is_recent);
     recent.filter_map(|entry| find_container(network, entry.file_name().to_str()?.parse().ok()?).ok()?).collect()
 }
 

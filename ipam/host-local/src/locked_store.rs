@@ -29,7 +29,7 @@ pub(crate) struct OwnedAddresses {
 #[derive(Debug)]
 pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
-    folder: Stat,
+    directory: Stat,
     pub(crate) index: Index<'a, F>,
     /// Why files could not be read or deleted. If there are errors, the index is not written, so that the next process
     /// tries to read them again.
@@ -43,9 +43,9 @@ impl<F: FileSystem> Store<F> {
         if let Some(locked) = self.lock_existing()? {
             return Ok(locked);
         }
-        let folder = &self.paths.folder;
-        self.files.create_folder(folder).map_err(|source| Error::io("create", folder, source))?;
-        self.lock_existing()?.ok_or_else(|| Error::broken(folder, "another program has just deleted the folder"))
+        let directory = &self.paths.directory;
+        self.files.create_directory(directory).map_err(|source| Error::io("create", directory, source))?;
+        self.lock_existing()?.ok_or_else(|| Error::broken(directory, "another program has just deleted the directory"))
     }
 
     /// Waits for the lock. Returns `None` if the directory is missing, so there are no reservations.
@@ -71,8 +71,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Opens the index, or reads all files if it is missing or does not describe the directory.
     fn new(store: &'a Store<F>, lock: File) -> Result<Self, Error> {
         let Store { files, paths, boot, .. } = store;
-        let folder = files.stat(&paths.folder).map_err(|source| Error::io("stat", &paths.folder, source))?;
-        let (index, errors) = match Index::open(files, &paths.index, &folder, boot) {
+        let directory = files.stat(&paths.directory).map_err(|source| Error::io("stat", &paths.directory, source))?;
+        let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
                 // If a process was killed while it wrote a file, the index does not describe the directory.
@@ -82,7 +82,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                 store.retain(&mut |reservation, modified| modified >= boot || !reservation.has_interface())?
             }
         };
-        Ok(Self { store, folder, index, errors, _lock: lock })
+        Ok(Self { store, directory, index, errors, _lock: lock })
     }
 
     /// The addresses that are reserved for an owner. If there are `errors`, it may have more.
@@ -210,11 +210,11 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         }
         // A file system with coarse timestamps rounds an odd number, so the index is never used there. It could not be
         // trusted: two changes may have the same time.
-        let folder = Stat { modified: wall_clock() | 1, ..self.folder };
+        let directory = Stat { modified: wall_clock() | 1, ..self.directory };
         // On error, the next process reads all files.
         let _unwritten = files
-            .set_modified(&paths.folder, folder.modified)
-            .and_then(|()| self.index.write(&paths.index, &folder, boot));
+            .set_modified(&paths.directory, directory.modified)
+            .and_then(|()| self.index.write(&paths.index, &directory, boot));
     }
 }
 

@@ -14,12 +14,12 @@ use crate::store::Store;
 
 /// Fails if ADD could not write to the directory, or would find no address in one of the range sets.
 pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Result<(), Error> {
-    check_writable(&store.paths.folder)?;
+    check_writable(&store.paths.directory)?;
     let Store { files, paths, boot, find_holder } = store;
     // While another process holds the lock, the index may be incomplete.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
-    let folder = lock.as_ref().and_then(|_| files.stat(&paths.folder).ok());
-    let mut index = match folder.and_then(|folder| Index::open(files, &paths.index, &folder, boot)) {
+    let directory = lock.as_ref().and_then(|_| files.stat(&paths.directory).ok());
+    let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,
         None => store.retain(&mut |_, _| true)?.0,
     };
@@ -34,9 +34,9 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
 }
 
 /// Fails if no files can be created in a directory. If it is missing, its first existing parent counts.
-fn check_writable(folder: &Path) -> Result<(), Error> {
+fn check_writable(directory: &Path) -> Result<(), Error> {
     let flags = AccessFlags::W_OK | AccessFlags::X_OK;
-    for path in folder.ancestors().map(|path| if path.as_os_str().is_empty() { Path::new(".") } else { path }) {
+    for path in directory.ancestors().map(|path| if path.as_os_str().is_empty() { Path::new(".") } else { path }) {
         match access(path, flags) {
             Ok(()) => return Ok(()),
             Err(nix::Error::ENOENT) => {}

@@ -26,7 +26,7 @@ const UNREADABLE: &str = "not a readable file";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Paths {
     /// The directory of the network.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The file for flock(2).
     pub(crate) lock: PathBuf,
     /// The index. It is beside the directory, because the reference plugin reads every file in it.
@@ -44,23 +44,23 @@ impl Paths {
         if !is_name || network.contains('\0') {
             return None;
         }
-        let folder = data_dir.join(network);
+        let directory = data_dir.join(network);
         Some(Self {
-            lock: folder.join("lock"),
+            lock: directory.join("lock"),
             index: data_dir.join(format!(".{network}.idx")),
-            unfinished: folder.join(".new"),
-            folder,
+            unfinished: directory.join(".new"),
+            directory,
         })
     }
 
     /// The file of an address's reservation.
     pub(crate) fn reservation(&self, address: Address) -> PathBuf {
-        self.folder.join(address.to_string())
+        self.directory.join(address.to_string())
     }
 
     /// The file with the last address that was reserved in a range set.
     pub(crate) fn last_reserved(&self, set: usize) -> PathBuf {
-        self.folder.join(format!("last_reserved_ip.{set}"))
+        self.directory.join(format!("last_reserved_ip.{set}"))
     }
 }
 
@@ -128,7 +128,7 @@ impl<F: FileSystem> Store<F> {
             }
             Ok(Some(content))
         };
-        let listed = self.files.list(&self.paths.folder, &mut |name| {
+        let listed = self.files.list(&self.paths.directory, &mut |name| {
             let Some(address) = Address::from_file_name(name) else { return };
             let content = visit(address).unwrap_or_else(|error| {
                 errors.push(error);
@@ -137,7 +137,7 @@ impl<F: FileSystem> Store<F> {
             reservations.extend(content.map(|content| (address, content)));
         });
         match listed {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("list", &self.paths.folder, error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("list", &self.paths.directory, error)),
             // Without a directory there are no reservations.
             Ok(()) | Err(_) => Ok((Index::new(&self.files, &reservations, oldest), errors)),
         }

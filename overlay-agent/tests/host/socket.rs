@@ -30,8 +30,8 @@ fn send(path: &Path, request: &str) -> String {
 
 #[test]
 fn a_check_is_answered_by_the_layout_or_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.sock");
     block_on(async {
         let mut server = Server::open(&path).unwrap();
         let client = thread::spawn(move || [send(&path, CHECK), send(&path, CHECK)]);
@@ -56,8 +56,8 @@ fn a_check_is_answered_by_the_layout_or_an_error() {
 
 #[test]
 fn an_invalid_request_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.sock");
     block_on(async {
         let _server = Server::open(&path).unwrap();
         for request in ["", "{", r#"{"forget": {}}"#, r#"{"check": {"vni": 94}}"#] {
@@ -70,8 +70,8 @@ fn an_invalid_request_is_an_error() {
 
 #[test]
 fn a_second_agent_ends_and_a_killed_one_is_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.sock");
     block_on(async {
         let first = Server::open(&path).unwrap();
         let error = Server::open(&path).unwrap_err().to_string();
@@ -131,8 +131,8 @@ fn status() -> Status {
 
 #[test]
 fn the_status_has_the_keys_that_cnm_reads() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("agent.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("agent.sock");
     block_on(async {
         let mut server = Server::open(&path).unwrap();
         let client = thread::spawn(move || send(&path, r#"{"status": {}}"#));
@@ -184,8 +184,8 @@ fn metrics_are_served_by_http() {
     let host = cnm_tests::Host::new();
     let response = host.enter(|| {
         block_on(async {
-            let folder = tempfile::tempdir().unwrap();
-            let mut server = Server::open(&folder.path().join("agent.sock")).unwrap();
+            let directory = tempfile::tempdir().unwrap();
+            let mut server = Server::open(&directory.path().join("agent.sock")).unwrap();
             let address = ([127, 0, 0, 1], 9094).into();
             metrics::serve(address, server.client()).await.unwrap();
             let read = thread::spawn(move || {

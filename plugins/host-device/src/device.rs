@@ -20,7 +20,7 @@ pub(crate) enum Device {
     Name(String),
     Mac(Mac),
     /// Directory of a device in `/sys`.
-    Folder(PathBuf),
+    Directory(PathBuf),
     /// PCI address.
     Pci(String),
 }
@@ -44,25 +44,25 @@ impl Device {
                 return Err(Error::config(msg).with_details(format!("it must be a device in {PCI} or {AUXILIARY}")));
             }
         }
-        let (mac, folder) = (conf.text("hwaddr")?, conf.text("kernelpath")?);
+        let (mac, directory) = (conf.text("hwaddr")?, conf.text("kernelpath")?);
         if let Some(name) = link_name(&conf, "device")? {
             return Ok(Self::Name(name.to_owned()));
         }
         if let Some(text) = mac {
             return text.parse().map(Self::Mac).map_err(|error| conf.invalid_value("hwaddr", error));
         }
-        if let Some(folder) = folder {
-            if !folder.starts_with(ALL_DEVICES) || folder.split('/').any(|part| part == "..") {
+        if let Some(directory) = directory {
+            if !directory.starts_with(ALL_DEVICES) || directory.split('/').any(|part| part == "..") {
                 let what = format!("kernel device path must be absolute and begin with {ALL_DEVICES}");
                 return Err(conf.invalid_value("kernelpath", what));
             }
-            return Ok(Self::Folder(folder.into()));
+            return Ok(Self::Directory(directory.into()));
         }
         if let Some(address) = pci {
             refuse_path("pciBusID", address)?;
             return Ok(Self::Pci(address.to_owned()));
         }
-        auxiliary.map(|id| Self::Folder(Path::new(AUXILIARY).join(id))).ok_or_else(|| {
+        auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY).join(id))).ok_or_else(|| {
             Error::config("specify either \"device\", \"hwaddr\", \"kernelpath\" or \"pciBusID\"")
                 .with_details("or let the runtime name it: add the capability deviceID")
         })
@@ -89,17 +89,16 @@ impl Device {
                 let link = host.links()?.into_iter().find(|link| link.mac == Some(*mac));
                 link.map(|link| link.name).ok_or_else(|| missing(format!("no interface has the MAC address {mac}")))
             }
-            Self::Folder(folder) => {
-                first_entry(&folder.join("net")).ok_or_else(|| missing(format!("no interface in {}", folder.display())))
-            }
+            Self::Directory(directory) => first_entry(&directory.join("net"))
+                .ok_or_else(|| missing(format!("no interface in {}", directory.display()))),
             Self::Pci(address) => {
-                let folder = Path::new(PCI).join(address);
+                let directory = Path::new(PCI).join(address);
                 // Virtio cards have one more directory.
-                let below = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
+                let below = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
                 let virtio = below
                     .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("virtio")));
-                let mut folders = std::iter::once(folder.clone()).chain(virtio);
-                let name = folders.find_map(|folder| first_entry(&folder.join("net")));
+                let mut directories = std::iter::once(directory.clone()).chain(virtio);
+                let name = directories.find_map(|directory| first_entry(&directory.join("net")));
                 name.ok_or_else(|| missing(format!("no interface of the PCI device {address}")))
             }
         }
@@ -115,7 +114,7 @@ fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
 }
 
 /// The first entry of a directory, by name.
-fn first_entry(folder: &Path) -> Option<String> {
-    let entries = fs::read_dir(folder).ok()?.flatten();
+fn first_entry(directory: &Path) -> Option<String> {
+    let entries = fs::read_dir(directory).ok()?.flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).min()
 }

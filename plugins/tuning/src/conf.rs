@@ -9,7 +9,7 @@ use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 use crate::{allowlist, sysctl};
 
 /// Default of `dataDir`, where the original values are saved. The reference plugin uses the same directory.
-const FOLDER: &str = "/run/cni/tuning";
+const DIRECTORY: &str = "/run/cni/tuning";
 /// Where a MAC address can be requested. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] =
     &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig, MacSource::ArgsCni];
@@ -23,15 +23,15 @@ pub struct Tuner {
     /// `unreachable`: subnets to which the container cannot send packets.
     pub(crate) unreachable: Vec<IpNet>,
     /// `dataDir`.
-    pub(crate) folder: String,
+    pub(crate) directory: String,
 }
 
 pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
-    let folder = conf.text("dataDir")?.unwrap_or(FOLDER).to_owned();
+    let directory = conf.text("dataDir")?.unwrap_or(DIRECTORY).to_owned();
     if is_deleting(request.command) {
         // These commands need only the saved values. An invalid configuration must not prevent the cleanup.
-        return Ok(Tuner { folder, ..Tuner::default() });
+        return Ok(Tuner { directory, ..Tuner::default() });
     }
     let args = request.args_cni()?;
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
@@ -42,7 +42,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     }
     let sysctls = parse_sysctls(&entries, &request.ifname)?;
     let unreachable = conf.list("unreachable")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
-    Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, folder })
+    Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, directory })
 }
 
 /// An entry of the object `sysctl`.

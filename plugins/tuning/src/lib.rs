@@ -37,7 +37,7 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
-        let Self { sysctls, attributes, unreachable, folder } = self;
+        let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
         let is_changed = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_changed) {
@@ -50,7 +50,7 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             owner: owner.clone(),
             variables: sysctls.clone(),
             attributes: *attributes,
-            folder: folder.clone(),
+            directory: directory.clone(),
         };
         let routes = unreachable
             .iter()
@@ -60,6 +60,6 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
-        vec![Cleanup::Tuning(self.folder.clone())]
+        vec![Cleanup::Tuning(self.directory.clone())]
     }
 }

@@ -1,7 +1,7 @@
 //! Converts names of sysctls to paths below `/proc/sys`.
 
 /// Directories below `/proc/sys/net/ipv4` and `ipv6` that contain a directory for each interface.
-const INTERFACE_FOLDERS: [&str; 2] = ["conf", "neigh"];
+const INTERFACE_DIRECTORIES: [&str; 2] = ["conf", "neigh"];
 /// The first occurrence in a name is replaced by the name of the container's interface.
 const PLACEHOLDER: &str = "IFNAME";
 
@@ -17,8 +17,10 @@ pub(crate) fn path(key: &str, ifname: &str) -> Option<String> {
         return None;
     }
     let path = match parts.as_slice() {
-        [net, family, folder, name @ .., sysctl] if INTERFACE_FOLDERS.contains(folder) && !name.is_empty() => {
-            format!("{net}/{family}/{folder}/{}/{sysctl}", name.join("."))
+        [net, family, directory, name @ .., sysctl]
+            if INTERFACE_DIRECTORIES.contains(directory) && !name.is_empty() =>
+        {
+            format!("{net}/{family}/{directory}/{}/{sysctl}", name.join("."))
         }
         parts => parts.join("/"),
     };

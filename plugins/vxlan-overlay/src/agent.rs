@@ -10,7 +10,7 @@ use agent_protocol::{Definition, LocalSource, Request as AgentRequest};
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
-use model::{Context, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Vxlan};
+use model::{Context, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Vxlan};
 
 use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
@@ -151,7 +151,7 @@ fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {
 
 /// Reads the newest version of a file that the agent has saved. Returns its path and its content.
 fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String)> {
-    [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER].into_iter().find_map(|directory| {
+    [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().find_map(|directory| {
         let path = Path::new(directory).join(name);
         (context.read_file)(&path).ok().map(|content| (path, content))
     })

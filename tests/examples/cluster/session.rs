@@ -77,11 +77,11 @@ fn commands(cluster: &Cluster) -> Vec<(String, String)> {
     let plugins = Plugins::under_test();
     let script = |place: &Namespace| {
         let (mount, net, name) = (place.mount_path(), place.net_path(), place.label());
-        let folder = plugins.folder();
+        let directory = plugins.directory();
         format!(
             "#!/bin/sh\n# A shell, or a command, at {name}.\n\
              case :$PATH: in *:{COMMANDS}:*) ;; *) PATH={COMMANDS}:$PATH:/usr/sbin:/sbin ;; esac\n\
-             CLUSTER_PLACE={name} CNI_PATH={folder}\n\
+             CLUSTER_PLACE={name} CNI_PATH={directory}\n\
              export PATH CLUSTER_PLACE CNI_PATH\n\
              if test $# = 0; then\n    \
              if command -v bash >/dev/null; then set -- bash --rcfile {COMMANDS}/rc; else set -- /bin/sh; fi\nfi\n\
@@ -95,7 +95,7 @@ fn commands(cluster: &Cluster) -> Vec<(String, String)> {
         commands.push((place.label().to_owned(), script(place)));
     }
     // Do not put the plugins' directory in PATH: it has a program `bridge`, and so has iproute2.
-    commands.push(("cnm".into(), format!("#!/bin/sh\nexec {}/cnm \"$@\"\n", plugins.folder())));
+    commands.push(("cnm".into(), format!("#!/bin/sh\nexec {}/cnm \"$@\"\n", plugins.directory())));
     commands.push(("map".into(), format!("#!/bin/sh\nexec cat {COMMANDS}/map.txt\n")));
     commands
 }

@@ -62,7 +62,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     #[track_caller]
     pub fn on(host: H) -> Self {
         let machine = Machine::new(host, &["containerd", "ctr", "runc"]);
-        fs::create_dir(machine.path("net.d")).expect("a folder for networks");
+        fs::create_dir(machine.path("net.d")).expect("a directory for networks");
         write_config(&machine, machine.plugins());
         let containerd = Self { machine, daemon: Mutex::default() };
         containerd.start_daemon();
@@ -234,7 +234,7 @@ fn write_config<H: Deref<Target = Host>>(machine: &Machine<H>, plugins: &Plugins
         state = machine.file("state"),
         socket = machine.file("containerd.sock"),
         opt = machine.file("opt"),
-        bin = plugins.folder(),
+        bin = plugins.directory(),
         conf = machine.file("net.d"),
     );
     fs::write(machine.path("config.toml"), config).expect("write config.toml");

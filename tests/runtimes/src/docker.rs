@@ -102,8 +102,8 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// If it does not answer.
     #[track_caller]
     pub fn start_daemon(&self, options: &str) {
-        let folders = "--exec-root=/run/docker --data-root=/run/docker-data --storage-driver=vfs";
-        self.shell(&format!("dockerd {folders} {options} >>{} 2>&1 &", LOGS[1]));
+        let directories = "--exec-root=/run/docker --data-root=/run/docker-data --storage-driver=vfs";
+        self.shell(&format!("dockerd {directories} {options} >>{} 2>&1 &", LOGS[1]));
         eventually("Docker answers", || {
             let asked = self.try_command("info");
             if asked.status.success() { Ok(()) } else { Err(self.logs()) }

@@ -24,8 +24,8 @@ pub(crate) fn root_archive<H: Deref<Target = Host>>(machine: &Machine<H>) -> Pat
     machine.require_program("busybox");
     let root = machine.path("image");
     let must = |done: std::io::Result<()>| done.unwrap_or_else(|error| panic!("make an image's root: {error}"));
-    for folder in ["bin", "dev", "etc", "proc", "sys", "tmp"] {
-        must(fs::create_dir_all(root.join(folder)));
+    for directory in ["bin", "dev", "etc", "proc", "sys", "tmp"] {
+        must(fs::create_dir_all(root.join(directory)));
     }
     let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).is_file());
     let program = root.join("bin/busybox");
@@ -59,8 +59,8 @@ pub(crate) fn docker_archive<H: Deref<Target = Host>>(machine: &Machine<H>, name
         fs::write(machine.path(file), content.to_string()).expect("write a part of the image");
     }
     let archive = machine.path("image.tar");
-    let folder = machine.file("");
-    machine.run(&format!("tar -C {folder} -cf {} manifest.json config.json root.tar", archive.display()));
+    let directory = machine.file("");
+    machine.run(&format!("tar -C {directory} -cf {} manifest.json config.json root.tar", archive.display()));
     archive
 }
 

@@ -33,7 +33,7 @@ pub struct Machine<H: Deref<Target = Host> = Box<Host>> {
     alive: PipeWriter,
     /// The first process in the PID namespace. This is its id outside.
     init: Pid,
-    folder: TempDir,
+    directory: TempDir,
     host: H,
 }
 
@@ -60,7 +60,7 @@ impl<H: Deref<Target = Host>> Machine<H> {
         for program in programs {
             host.require_program(program);
         }
-        let folder = tempfile::Builder::new().prefix("cnm-").tempdir().expect("a temporary folder");
+        let directory = tempfile::Builder::new().prefix("cnm-").tempdir().expect("a temporary directory");
         host.run("mount --make-shared /run");
         // `init` reaps orphaned processes. It ends when its input is closed, also if the test is killed, and the kernel
         // then ends all processes in the PID namespace. By its name, DEL knows that it may leave a child.
@@ -83,13 +83,13 @@ impl<H: Deref<Target = Host>> Machine<H> {
                 Err(format!("its first process is in {first:?}, not {own:?}"))
             }
         });
-        Self { unshare: Mutex::new(Some(unshare)), alive, init, folder, host }
+        Self { unshare: Mutex::new(Some(unshare)), alive, init, directory, host }
     }
 
     /// A path in the temporary directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// A path in the temporary directory as text.
@@ -101,8 +101,8 @@ impl<H: Deref<Target = Host>> Machine<H> {
     /// The control group for containers. It is deleted with the machine.
     #[must_use]
     pub fn control_group(&self) -> String {
-        let name = self.folder.path().file_name().map(|name| name.to_string_lossy().into_owned());
-        format!("/{}", name.expect("a temporary folder has a name"))
+        let name = self.directory.path().file_name().map(|name| name.to_string_lossy().into_owned());
+        format!("/{}", name.expect("a temporary directory has a name"))
     }
 
     /// Starts a program in the PID namespace, with additional environment variables.

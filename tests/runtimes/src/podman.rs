@@ -160,7 +160,7 @@ pub(crate) fn mount_control_groups(host: &Host) {
 fn cni_settings(machine: &Machine, plugins: &Plugins) -> String {
     format!(
         "[network]\nnetwork_backend = \"cni\"\ncni_plugin_dirs = [\"{}\"]\nnetwork_config_dir = \"{}\"\n",
-        plugins.folder(),
+        plugins.directory(),
         machine.file("net.d"),
     )
 }

@@ -10,7 +10,7 @@ use crate::{Machine, image};
 /// The user's home directory.
 const HOME: &str = "/home/joe";
 /// The user's `XDG_RUNTIME_DIR`.
-const RUNTIME_FOLDER: &str = "/run/user/1000";
+const RUNTIME_DIRECTORY: &str = "/run/user/1000";
 
 /// podman of a user, with the image `local/busybox` and our drivers.
 #[derive(Debug)]
@@ -36,13 +36,13 @@ impl RootlessPodman {
             "[engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\nruntime = \"runc\"\n[containers]\npids_limit = 0\n",
         );
         // The user may not be allowed to read the directory with the built programs.
-        let plugins = machine.plugins().folder();
+        let plugins = machine.plugins().directory();
         let archive = image::root_archive(&machine);
         for line in [
             "useradd --create-home --uid 1000 joe",
             // containerd creates it with this mode.
             "install -d -m 700 /etc/cni /etc/cni/net.d",
-            &format!("install -d -o joe {RUNTIME_FOLDER}"),
+            &format!("install -d -o joe {RUNTIME_DIRECTORY}"),
             "mkdir -p /opt/cni /usr/local/libexec/netavark",
             &format!("cp -a {plugins} /opt/cni/bin"),
             "ln -s /opt/cni/bin/cnm /usr/local/libexec/netavark/cnm-bridge",
@@ -69,7 +69,7 @@ impl RootlessPodman {
     /// Runs a command line as the user. It may fail.
     #[track_caller]
     pub fn try_run_as_user(&self, line: &str) -> Finished {
-        let (home, runtime) = (format!("HOME={HOME}"), format!("XDG_RUNTIME_DIR={RUNTIME_FOLDER}"));
+        let (home, runtime) = (format!("HOME={HOME}"), format!("XDG_RUNTIME_DIR={RUNTIME_DIRECTORY}"));
         let mut words = vec!["--reuid=joe", "--regid=joe", "--init-groups", "env", "--chdir", HOME, &home, &runtime];
         words.extend(line.split_whitespace());
         self.machine.run_with_env(&[("PODMAN_IGNORE_CGROUPSV1_WARNING", "1")], "setpriv", &words)

@@ -169,7 +169,7 @@ impl Node {
     #[track_caller]
     pub fn try_cnm(&self, line: &str) -> crate::Finished {
         let plugins = self.plugins();
-        self.try_run(&format!("env CNI_PATH={} {} {line}", plugins.folder(), plugins.program("cnm").display()))
+        self.try_run(&format!("env CNI_PATH={} {} {line}", plugins.directory(), plugins.program("cnm").display()))
     }
 
     /// The router's interface at the other end of a cable (from 0).

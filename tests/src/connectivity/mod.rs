@@ -98,7 +98,7 @@ impl Container {
 /// One outcome for each network to which this failed.
 pub fn connect(host: &Host, networks: &[Chain], letter: char, plugins: &Plugins) -> (Vec<Container>, Vec<Outcome>) {
     // Concurrent first ADDs of the reference `portmap` fail: each of them creates the same chain.
-    let threads = if plugins.folder() == Plugins::reference().folder() { 1 } else { THREADS };
+    let threads = if plugins.directory() == Plugins::reference().directory() { 1 } else { THREADS };
     let connected = in_threads(threads, networks.iter().collect(), |chain| connect_one(host, chain, letter, plugins));
     let (mut containers, mut failures) = (Vec::new(), Vec::new());
     for one in connected {

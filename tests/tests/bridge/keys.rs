@@ -183,7 +183,7 @@ fn without_ipam_the_container_gets_a_link_without_addresses() {
         assert!(result["ips"].is_null() && result["routes"].is_null(), "{result:?}");
         assert!(one.link("eth0").up);
         assert_eq!(one.address_texts("eth0"), Vec::<String>::new());
-        assert_eq!(host.list_folder("/var/lib/cni"), Vec::<String>::new());
+        assert_eq!(host.list_directory("/var/lib/cni"), Vec::<String>::new());
         let (two, _) = host.attach(&conf, "two");
         one.run("ip addr add 192.0.2.1/24 dev eth0");
         two.run("ip addr add 192.0.2.2/24 dev eth0");

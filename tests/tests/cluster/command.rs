@@ -15,7 +15,7 @@ fn cluster(arguments: &[&str]) -> Child {
     // cargo builds examples before tests.
     let test = std::env::current_exe().expect("the path of this program");
     let mut command = Command::new(test.with_file_name("../examples/cluster"));
-    command.args(arguments).env("CNM_TEST_BIN", Plugins::under_test().folder());
+    command.args(arguments).env("CNM_TEST_BIN", Plugins::under_test().directory());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("the command starts")
 }

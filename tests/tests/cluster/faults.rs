@@ -115,7 +115,7 @@ fn a_stopped_host_can_be_replaced() {
     assert_eq!(cluster.hosts().map(|host| host.number()).collect::<Vec<_>>(), [1, 3]);
     cluster.replace(2);
     cluster.host(1).assert_reaches(vtep);
-    assert_eq!(cluster.host(2).read_file("/var/lib/cni/mark"), None, "its folders are empty");
-    assert_eq!(cluster.host(2).list_folder("/run/netns"), Vec::<String>::new());
+    assert_eq!(cluster.host(2).read_file("/var/lib/cni/mark"), None, "its directories are empty");
+    assert_eq!(cluster.host(2).list_directory("/run/netns"), Vec::<String>::new());
     drop(sandbox);
 }

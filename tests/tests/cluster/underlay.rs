@@ -38,7 +38,7 @@ fn hosts_have_separate_files_and_namespaces() {
         assert_eq!(two.read_file(path), None, "h2 sees {path} of h1");
         assert_eq!(cluster.router().read_file(path), None, "the router sees {path} of h1");
     }
-    assert_eq!(one.list_folder("/run/netns"), Vec::<String>::new());
+    assert_eq!(one.list_directory("/run/netns"), Vec::<String>::new());
     assert_eq!(one.links().len(), 2, "lo and one cable");
     assert_eq!(one.sysctl("net/ipv4/ip_forward"), "0");
     assert!(one.ruleset().objects.is_empty());

@@ -24,7 +24,7 @@ fn add_and_check_call_the_plugins_in_order_and_del_in_reverse_order() {
     let second = host.plugin_stdin("01-second-ADD");
     assert_eq!(second["prevResult"], json!({"cniVersion": "1.0.0", "by": "first"}));
     assert_eq!(second["runtimeConfig"], json!({"mac": "02:00:00:00:00:07"}));
-    let path = host.plugins().folder();
+    let path = host.plugins().directory();
     assert_eq!(
         host.plugin_variables("01-second-ADD"),
         format!(
@@ -80,7 +80,7 @@ fn a_failed_add_is_undone() {
     assert!(error.starts_with("error: second (ADD): not today\n"), "{error}");
     assert!(!has_link(&web, "eth0"));
     assert_eq!(host.run("ip -o link").lines().count(), links.lines().count());
-    let reserved = host.list_folder("/var/lib/cni/networks/net");
+    let reserved = host.list_directory("/var/lib/cni/networks/net");
     assert!(!reserved.iter().any(|name| name.starts_with("10.")), "{reserved:?}");
     assert_eq!(host.saved_results(), [""; 0]);
     // DEL is also called for the plugin that failed, with the same prevResult.
@@ -283,7 +283,7 @@ fn the_network_namespace_of_the_host_is_refused_without_waiting() {
     let host = TestHost::new();
     host.add_bridge_network("net");
     let program = crate::test_host::cnm_program();
-    let plugins = host.plugins().folder();
+    let plugins = host.plugins().directory();
     // $$ is the shell, which is in the network namespace of the host.
     let script = format!("NETCONFPATH=/run/conf CNI_PATH={plugins} timeout 20 {program} add net /proc/$$/ns/net\n");
     host.write_file("/run/attach", script);

@@ -201,7 +201,7 @@ fn the_file_is_never_the_first_one_on_a_node_of_kubernetes() {
         error.contains("/run/conf/zz-web.conflist would be the first file, which Kubernetes uses for pods"),
         "{error}"
     );
-    assert!(!host.list_folder("/run/conf").iter().any(|name| name.contains("web")));
+    assert!(!host.list_directory("/run/conf").iter().any(|name| name.contains("web")));
     host.add_network("pods", "1.0.0", json!([{"type": "bridge"}]));
     host.cnm("network create web");
 }

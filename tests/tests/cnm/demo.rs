@@ -11,7 +11,7 @@ use tempfile::TempDir;
 /// Creates a directory like `bin`, with the plugins under test and `cnm`.
 fn create_bin() -> TempDir {
     let bin = tempfile::tempdir().unwrap();
-    for entry in fs::read_dir(Plugins::under_test().folder()).unwrap() {
+    for entry in fs::read_dir(Plugins::under_test().directory()).unwrap() {
         let entry = entry.unwrap();
         symlink(entry.path(), bin.path().join(entry.file_name())).unwrap();
     }

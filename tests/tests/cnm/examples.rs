@@ -10,12 +10,12 @@ use crate::test_host::TestHost;
 
 mod vm;
 
-pub(crate) fn folder() -> PathBuf {
+pub(crate) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf-examples")
 }
 
 fn examples() -> Vec<PathBuf> {
-    let mut files: Vec<PathBuf> = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<PathBuf> = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "conflist"));
     files.sort();
     files
@@ -107,7 +107,7 @@ fn the_examples_in_the_help_texts_work() {
          trap \"kill $!; wait\" EXIT\n\
          while test /proc/$!/ns/net -ef /proc/$$/ns/net; do sleep 0.01; done\n\
          set -x\n",
-        host.plugins().folder(),
+        host.plugins().directory(),
         crate::test_host::cnm_program()
     );
     let mut count = 0;
@@ -127,7 +127,7 @@ fn the_examples_in_the_help_texts_work() {
 #[test]
 fn no_example_causes_a_warning_about_unknown_keys() {
     let host = TestHost::new();
-    for file in examples().into_iter().chain([folder().join("overlay-evpn/overlay.conflist")]) {
+    for file in examples().into_iter().chain([directory().join("overlay-evpn/overlay.conflist")]) {
         host.write_file("/run/conf/example.conflist", fs::read(&file).unwrap());
         let conf = parse(&file);
         // STATUS of some examples fails, because they need other hosts. The warnings are printed before.
@@ -138,8 +138,9 @@ fn no_example_causes_a_warning_about_unknown_keys() {
 
 #[test]
 fn every_example_is_listed_and_its_keys_are_in_the_reference() {
-    let list = fs::read_to_string(folder().join("README.md")).unwrap();
-    let page = |name: &str| fs::read_to_string(folder().join(format!("../docs/reference/plugins/{name}.md"))).unwrap();
+    let list = fs::read_to_string(directory().join("README.md")).unwrap();
+    let page =
+        |name: &str| fs::read_to_string(directory().join(format!("../docs/reference/plugins/{name}.md"))).unwrap();
     for file in examples() {
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
         assert!(list.contains(&format!("{name})")), "{name} is not in the table");

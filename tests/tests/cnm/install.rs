@@ -14,8 +14,8 @@ fn the_programs_of_cargo_are_installed_by_one_command() {
     host.plugins().copy_to(&host, "/run/cargo");
     let command = |arguments: &str| format!("env NETCONFPATH=/run/conf {CNM} {arguments}");
     let run = |arguments: &str| host.run(&command(arguments));
-    for folder in ["/opt", "/usr/local", "/usr/lib/cni"] {
-        host.run(&format!("mount -t tmpfs tmpfs {folder}"));
+    for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
+        host.run(&format!("mount -t tmpfs tmpfs {directory}"));
     }
     let _one = host.sandbox("one");
     run("create web");
@@ -102,7 +102,7 @@ fn uninstall_keeps_what_others_have_written() {
     assert!(host.run("nft list chain inet cnm admin").contains("192.0.2.1"));
     assert!(host.run("iptables -S CNI-ADMIN").contains("192.0.2.1"));
     assert_eq!(host.read_file("/etc/cni/net.d/10-mine.conflist"), Some(conflist));
-    assert_eq!(host.list_folder("/opt/cni/bin"), ["bridge", "calico", "portmap"]);
+    assert_eq!(host.list_directory("/opt/cni/bin"), ["bridge", "calico", "portmap"]);
     assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "newer bridge");
 }
 
@@ -155,7 +155,7 @@ mod slow {
         for _ in 0..2 {
             let _ = host.start("sh", &["-c", &format!("umask 077 && {CNM} install")]).finish().expect_success();
         }
-        assert_eq!(host.list_folder("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
+        assert_eq!(host.list_directory("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
         assert_eq!(host.run("find /opt /usr/local -not -perm -444"), "", "all users can read the files");
         for file in ["bash-completion/completions/cnm", "zsh/site-functions/_cnm", "man/man1/cnm-network-create.1"] {
             assert!(

@@ -12,7 +12,7 @@ use crate::test_host::{TestHost, cnm_program, has_link};
 
 /// How many programs a command starts, and how many bytes all of them read from the kernel.
 fn cost(host: &TestHost, command: &str) -> (usize, usize) {
-    let environment = format!("env NETCONFPATH=/run/conf CNI_PATH={}", host.plugins().folder());
+    let environment = format!("env NETCONFPATH=/run/conf CNI_PATH={}", host.plugins().directory());
     host.run("rm -rf /run/trace");
     host.run("mkdir /run/trace");
     host.run(&format!("{environment} strace -ff -s0 -e execve,recvfrom -o /run/trace/of {} {command}", cnm_program()));
@@ -69,7 +69,7 @@ fn a_plugin_in_batch_mode_sees_what_has_changed_since_its_last_call() {
             let valid: Vec<Value> =
                 valid.iter().map(|one| json!({"containerID": one.name(), "ifname": "eth0"})).collect();
             (conf["cniVersion"], conf["cni.dev/valid-attachments"]) = (json!("1.1.0"), json!(valid));
-            let variables = json!({"CNI_COMMAND": "GC", "CNI_PATH": host.plugins().folder()});
+            let variables = json!({"CNI_COMMAND": "GC", "CNI_PATH": host.plugins().directory()});
             writeln!(requests, "{variables}\n{conf}").unwrap();
             assert_eq!(replies.next().unwrap().unwrap(), "0 ", "{kind}");
         };

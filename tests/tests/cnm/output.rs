@@ -146,7 +146,7 @@ fn sandboxes_are_the_namespaces_of_ip_netns() {
     host.cnm("sandbox rm db --force");
     host.cnm("sandbox rm leftover");
     assert!(host.cnm_error("sandbox rm db").contains("there is no sandbox db"));
-    assert_eq!(host.list_folder("/run/netns"), [""; 0]);
+    assert_eq!(host.list_directory("/run/netns"), [""; 0]);
     assert!(host.cnm("prune net").starts_with("net: 1 disconnected, 0 kept"));
     for name in ["../x", ".", "a/b"] {
         host.cnm_error(&format!("sandbox create {name}"));
@@ -217,21 +217,21 @@ fn every_command_has_help() {
 
 /// The default directories are those of `make install`, podman, nerdctl and Debian.
 #[test]
-fn without_cni_path_plugins_are_found_in_the_usual_folders() {
+fn without_cni_path_plugins_are_found_in_the_usual_directories() {
     let usual = "/opt/cni/bin /usr/local/libexec/cni /usr/local/lib/cni /usr/libexec/cni /usr/lib/cni";
     let host = TestHost::new();
     host.add_network("net", "1.0.0", json!([{"type": "absent"}]));
     host.run(&format!("install -D {} /run/own/cnm", crate::test_host::cnm_program()));
-    let folders = || {
+    let directories = || {
         let error = host.try_run("env NETCONFPATH=/run/conf /run/own/cnm status net").error_text();
-        let folders = error.split_once("in path [").and_then(|(_, rest)| rest.split_once(']'));
-        folders.unwrap_or_else(|| panic!("{error}")).0.to_owned()
+        let directories = error.split_once("in path [").and_then(|(_, rest)| rest.split_once(']'));
+        directories.unwrap_or_else(|| panic!("{error}")).0.to_owned()
     };
-    assert_eq!(folders(), usual);
+    assert_eq!(directories(), usual);
     host.write_file("/run/own/host-local", "");
-    assert_eq!(folders(), format!("/run/own {usual}"), "the folder of cnm comes first if it has plugins");
+    assert_eq!(directories(), format!("/run/own {usual}"), "the directory of cnm comes first if it has plugins");
     let help = host.cnm("help");
-    assert!(usual.split(' ').all(|folder| help.contains(folder)), "{help}");
+    assert!(usual.split(' ').all(|directory| help.contains(directory)), "{help}");
 }
 
 #[test]

@@ -6,12 +6,12 @@ use cnm_tests::cluster::{Cluster, Family, Node, Plan};
 use cnm_tests::eventually;
 use serde_json::Value;
 
-use crate::examples::folder;
+use crate::examples::directory;
 
 /// Runs `cnm` on a host. It must succeed. Returns its stdout.
 #[track_caller]
 fn cnm(host: &Node, line: &str) -> String {
-    let (program, plugins) = (crate::test_host::cnm_program(), host.plugins().folder());
+    let (program, plugins) = (crate::test_host::cnm_program(), host.plugins().directory());
     host.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={plugins} {program} {line}"))
 }
 
@@ -24,7 +24,7 @@ fn containers_reach_each_other_with_a_list_of_hosts() {
 /// subnet.
 #[track_caller]
 fn connect_on_three_hosts(network: &str, prefix: &str) {
-    let text = fs::read_to_string(folder().join(format!("{network}.conflist"))).unwrap();
+    let text = fs::read_to_string(directory().join(format!("{network}.conflist"))).unwrap();
     let cluster = Cluster::build(Plan::hosts(3).loopback());
     let before: Vec<_> = cluster.hosts().map(|host| host.links().len()).collect();
     let mut containers = Vec::new();
@@ -52,7 +52,7 @@ fn connect_on_three_hosts(network: &str, prefix: &str) {
     for (host, links) in cluster.hosts().zip(before) {
         cnm(host, &format!("check {network} web"));
         cnm(host, &format!("disconnect {network} web"));
-        assert_eq!(host.list_folder("/var/lib/cni/results"), [""; 0]);
+        assert_eq!(host.list_directory("/var/lib/cni/results"), [""; 0]);
         eventually("the last container is disconnected, so the bridge and the VXLAN device are deleted", || match host
             .links()
         {

@@ -45,7 +45,7 @@ fn an_aborted_start_of_podman_leaves_neither_its_port_nor_its_address() {
         assert_eq!(output["asked"], json!(["bridge", "portmap", "firewall", "tuning"]), "{more}");
         let _second = host.sandbox("second");
         host.cnm(&PUBLISH.replace("NAME", "second"));
-        let addresses = host.list_folder("/var/lib/cni/networks/web");
+        let addresses = host.list_directory("/var/lib/cni/networks/web");
         assert_eq!(addresses.iter().filter(|name| name.starts_with("10.")).count(), 1, "{addresses:?}");
     }
 }
@@ -67,7 +67,10 @@ fn containers_stay_connected_wherever_their_runtime_has_saved_them() {
     }
     host.cnm("prune");
     assert!(has_link(&web, "eth0") && has_link(&own, "eth0"));
-    assert_eq!(host.list_folder("/var/lib/cni/networks/own").iter().filter(|name| name.starts_with("10.")).count(), 1);
+    assert_eq!(
+        host.list_directory("/var/lib/cni/networks/own").iter().filter(|name| name.starts_with("10.")).count(),
+        1
+    );
     host.assert_reaches("10.89.5.2");
     host.cnm("prune web --all");
     assert!(!has_link(&web, "eth0"));

@@ -71,7 +71,7 @@ fn an_attachment_is_removed_when_its_sandbox_is_deleted() {
         (&json!("/run/netns/web"), &json!(["br-net"]))
     );
     assert_eq!((host.saved_results(), links(&host)), (vec![], vec![]));
-    let reserved = host.list_folder("/var/lib/cni/networks/net");
+    let reserved = host.list_directory("/var/lib/cni/networks/net");
     assert!(!reserved.iter().any(|name| name.starts_with("10.")), "{reserved:?}");
 }
 

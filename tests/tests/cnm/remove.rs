@@ -38,7 +38,7 @@ fn a_network_in_use_is_removed_only_with_force() {
     host.cnm("check web one");
     assert_eq!(host.cnm("network rm --force web gone"), "web\n");
     assert!(!one.run("ip link").contains("eth0"));
-    assert_eq!((host.saved_results(), host.list_folder("/var/lib/cni/networks")), (vec![], vec![]));
+    assert_eq!((host.saved_results(), host.list_directory("/var/lib/cni/networks")), (vec![], vec![]));
     host.assert_unchanged(&before);
     assert!(host.cnm_error("network rm web").contains("there is no network web"));
 }
@@ -219,7 +219,7 @@ fn the_sandbox_of_a_killed_command_does_not_keep_a_network_with_ingress() {
     host.cnm(&format!("connect shop {name} --id {name}"));
 
     host.cnm("network rm shop");
-    assert!(!host.list_folder("/run/netns").contains(&name));
+    assert!(!host.list_directory("/run/netns").contains(&name));
     assert_eq!(host.saved_results(), [""; 0]);
     assert!(!host.try_run("ip link show vx96").status.success());
 }

@@ -234,7 +234,7 @@ fn a_port_is_not_published_again_during_the_del_of_a_runtime() {
         "export CNI_COMMAND=DEL CNI_CONTAINERID={} CNI_NETNS={} CNI_IFNAME=eth0 CNI_PATH={}\n",
         text("containerId"),
         text("netns"),
-        host.plugins().folder()
+        host.plugins().directory()
     );
     for plugin in conflist["plugins"].as_array().unwrap().iter().rev() {
         let (kind, mut conf) = (plugin["type"].as_str().unwrap(), plugin.clone());

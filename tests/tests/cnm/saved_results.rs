@@ -31,7 +31,7 @@ fn the_file_is_that_of_libcni() {
     );
     let mode = |path: &str| host.enter(|| std::fs::metadata(path).unwrap().permissions().mode() & 0o777);
     assert_eq!((mode(&file), mode(RESULTS)), (0o600, 0o700));
-    assert_eq!(host.list_folder("/var/lib/cni"), ["results"], "no temporary file is left");
+    assert_eq!(host.list_directory("/var/lib/cni"), ["results"], "no temporary file is left");
 }
 
 /// Writes the file of a container that a runtime has attached. The configuration of the network was deleted.
@@ -148,7 +148,7 @@ fn connect_is_undone_if_the_result_cannot_be_saved() {
     let host = TestHost::new();
     let _web = host.sandbox("web");
     host.add_fake_network("1.0.0");
-    host.write_file(RESULTS, "a file where the folder should be");
+    host.write_file(RESULTS, "a file where the directory should be");
     // Reading fails before a plugin is called.
     assert!(host.cnm_error("connect net web").contains("cannot read /var/lib/cni/results"));
     assert_eq!(host.plugin_calls(), [""; 0]);

@@ -48,7 +48,7 @@ impl TestHost {
         host.write_file("/run/conf/.keep", "");
         host.write_file("/run/calls/.keep", "");
         host.write_file("/run/plugins/.keep", "");
-        let path = format!("/run/plugins:{}", host.plugins().folder());
+        let path = format!("/run/plugins:{}", host.plugins().directory());
         let variables = vec![("NETCONFPATH".into(), "/run/conf".into()), ("CNI_PATH".into(), path)];
         Self { host, variables }
     }
@@ -112,7 +112,7 @@ impl TestHost {
 
     /// The calls of all fake plugins, for example `00-first-ADD`.
     pub(crate) fn plugin_calls(&self) -> Vec<String> {
-        let mut names = self.list_folder("/run/calls");
+        let mut names = self.list_directory("/run/calls");
         names.retain(|name| !name.ends_with(".env") && name != ".keep");
         names
     }
@@ -129,7 +129,7 @@ impl TestHost {
 
     /// The names of the files that `cnm` has saved.
     pub(crate) fn saved_results(&self) -> Vec<String> {
-        self.list_folder("/var/lib/cni/results")
+        self.list_directory("/var/lib/cni/results")
     }
 
     /// Runs `cnm`. The arguments are separated by white space.

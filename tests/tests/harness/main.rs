@@ -13,8 +13,8 @@ fn a_new_host_is_empty() {
     assert_eq!(host.links().len(), 1, "only lo");
     assert_eq!(host.sysctl("net/ipv4/ip_forward"), "0");
     assert!(host.ruleset().objects.is_empty() && host.ruleset().regular_chains().is_empty());
-    assert!(host.list_folder("/var/lib/cni").is_empty());
-    assert_eq!(host.list_folder("/etc/cni"), Vec::<String>::new());
+    assert!(host.list_directory("/var/lib/cni").is_empty());
+    assert_eq!(host.list_directory("/etc/cni"), Vec::<String>::new());
     assert_eq!(host.processes(), []);
 }
 
@@ -81,7 +81,7 @@ fn a_deleted_sandbox_has_no_path_and_no_namespace() {
     let sandbox = host.sandbox("one");
     host.run("ip link add here type veth peer name there netns one");
     sandbox.delete();
-    assert_eq!(host.list_folder("/run/netns"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/run/netns"), Vec::<String>::new());
     eventually("the kernel deletes the namespace and its veth", || {
         if host.has_link("here") { Err("here is still there".into()) } else { Ok(()) }
     });

@@ -3,22 +3,24 @@
 use cnm_tests::{Finished, Host};
 
 /// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
-const FOLDER: &str = "/var/lib/cni";
+const DIRECTORY: &str = "/var/lib/cni";
 
 /// Runs a job for at most this number of seconds. `qemu` is a script in place of QEMU; the job's directory is `$JOB`.
 fn run_job(qemu: &str, seconds: u32) -> Finished {
     let host = Host::new();
-    host.write_file(&format!("{FOLDER}/vm/kernel/release"), "6.1.0");
-    host.write_file(&format!("{FOLDER}/job/log"), "of another run");
-    host.write_file(&format!("{FOLDER}/job/exit-status"), "0");
-    host.write_file(&format!("{FOLDER}/stub/qemu-system-x86_64"), format!("#!/bin/sh\n{qemu}\n"));
+    host.write_file(&format!("{DIRECTORY}/vm/kernel/release"), "6.1.0");
+    host.write_file(&format!("{DIRECTORY}/job/log"), "of another run");
+    host.write_file(&format!("{DIRECTORY}/job/exit-status"), "0");
+    host.write_file(&format!("{DIRECTORY}/stub/qemu-system-x86_64"), format!("#!/bin/sh\n{qemu}\n"));
     for program in ["modprobe", "cpio", "busybox"] {
-        host.write_file(&format!("{FOLDER}/stub/{program}"), "#!/bin/sh\n");
+        host.write_file(&format!("{DIRECTORY}/stub/{program}"), "#!/bin/sh\n");
     }
-    host.run(&format!("chmod -R 755 {FOLDER}/stub"));
+    host.run(&format!("chmod -R 755 {DIRECTORY}/stub"));
     let run = format!("{}/../scripts/vm/run", env!("CARGO_MANIFEST_DIR"));
-    let path = format!("{FOLDER}/stub:/usr/sbin:/usr/bin:/sbin:/bin");
-    host.try_run(&format!("env PATH={path} JOB={FOLDER}/job CARGO_TARGET_DIR={FOLDER} {run} {FOLDER}/job {seconds}"))
+    let path = format!("{DIRECTORY}/stub:/usr/sbin:/usr/bin:/sbin:/bin");
+    host.try_run(&format!(
+        "env PATH={path} JOB={DIRECTORY}/job CARGO_TARGET_DIR={DIRECTORY} {run} {DIRECTORY}/job {seconds}"
+    ))
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use cnm_tests::{Finished, Host};
 
 /// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
-const FOLDER: &str = "/var/lib/cni";
+const DIRECTORY: &str = "/var/lib/cni";
 
 /// The stub of QEMU for a virtual machine in which both tests have passed.
 const PASSED: &str =
@@ -25,12 +25,12 @@ const GOOD: Stubs = Stubs { cargo_status: 0, list_status: 0, kernel_exists: true
 fn test_vm(stubs: &Stubs) -> Finished {
     let host = Host::new();
     let stub = |name: &str, text: &str| {
-        let path = format!("{FOLDER}/{name}");
+        let path = format!("{DIRECTORY}/{name}");
         host.write_file(&path, format!("#!/bin/sh\n{text}\n"));
         host.run(&format!("chmod 755 {path}"));
     };
     let artifact = format!(
-        r#"{{"reason":"compiler-artifact","profile":{{"test":true}},"executable":"{FOLDER}/exe-0a","manifest_path":"{FOLDER}/Cargo.toml"}}"#
+        r#"{{"reason":"compiler-artifact","profile":{{"test":true}},"executable":"{DIRECTORY}/exe-0a","manifest_path":"{DIRECTORY}/Cargo.toml"}}"#
     );
     stub("stub/cargo", &format!("echo '{artifact}'\nexit {}", stubs.cargo_status));
     stub("exe-0a", &format!("echo 'vm::a: test'\necho 'own::vm::b: test'\nexit {}", stubs.list_status));
@@ -39,25 +39,25 @@ fn test_vm(stubs: &Stubs) -> Finished {
     }
     stub("stub/apt-get", "exit 100");
     if stubs.kernel_exists {
-        host.write_file(&format!("{FOLDER}/vm/kernel/release"), "6.1.0");
+        host.write_file(&format!("{DIRECTORY}/vm/kernel/release"), "6.1.0");
     }
-    host.write_file(&format!("{FOLDER}/vm/job/log"), "of another run");
-    host.write_file(&format!("{FOLDER}/vm/job/exit-status"), "0");
+    host.write_file(&format!("{DIRECTORY}/vm/job/log"), "of another run");
+    host.write_file(&format!("{DIRECTORY}/vm/job/exit-status"), "0");
     // PATH is a directory with only the necessary programs, so that others can be missing.
     for program in
         "sh env jq sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
             .split(' ')
     {
         let found = host.run(&format!("which {program}"));
-        host.run(&format!("ln -s {} {FOLDER}/stub/{program}", found.trim()));
+        host.run(&format!("ln -s {} {DIRECTORY}/stub/{program}", found.trim()));
     }
     if let Some(qemu) = stubs.qemu {
         stub("stub/qemu-system-x86_64", qemu);
     }
     let script = format!("{}/../scripts/test-vm", env!("CARGO_MANIFEST_DIR"));
     host.try_run(&format!(
-        "env -i PATH={FOLDER}/stub CARGO=cargo JOB={FOLDER}/vm/job CARGO_TARGET_DIR={FOLDER} CNM_TEST_BIN={FOLDER} \
-         CNM_RELEASED={FOLDER} {script}"
+        "env -i PATH={DIRECTORY}/stub CARGO=cargo JOB={DIRECTORY}/vm/job CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
+         CNM_RELEASED={DIRECTORY} {script}"
     ))
 }
 

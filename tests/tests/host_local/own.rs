@@ -82,7 +82,7 @@ fn different_problems_have_different_error_codes() {
     let duplicate = call(&host, "ADD", &conf, "a").fails().code;
     let (outside, occupied) = (ask("b", "192.0.2.1"), ask("b", "10.1.2.2"));
     host.run("mkdir -p /run/broken");
-    host.write_file("/run/broken/pool", "a file where a folder is expected");
+    host.write_file("/run/broken/pool", "a file where a directory is expected");
     let broken = call(&host, "ADD", &conf.clone().ipam("dataDir", "/run/broken"), "b").fails().code;
     let mut codes = vec![duplicate, outside, occupied, broken];
     codes.sort();
@@ -96,7 +96,7 @@ fn network_names_with_slashes_are_refused() {
     for name in ["../../../run/out", "a/b", "..", ""] {
         call(&host, "ADD", &network().with("name", name), "a").fails_with(7, &["network name"]);
     }
-    assert_eq!(host.list_folder("/var/lib/cni"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/var/lib/cni"), Vec::<String>::new());
 }
 
 #[test]

@@ -18,17 +18,17 @@ fn a_reservation_is_a_file_with_container_and_interface() {
     ] {
         assert_eq!(host.read_file(&format!("{STORE}/{name}")).as_deref(), Some(content), "{name}");
     }
-    let names = host.list_folder(STORE);
+    let names = host.list_directory(STORE);
     assert_eq!(names, ["10.1.2.2", "fd00:1:2::2", "last_reserved_ip.0", "last_reserved_ip.1", "lock"]);
 }
 
 #[test]
-fn data_dir_sets_the_folder() {
+fn data_dir_sets_the_directory() {
     let host = Host::new();
     let conf = pool().subnet("10.1.2.0/24").ipam("dataDir", "/run/leases");
     let _ = add(&host, &conf, "a");
-    assert!(host.list_folder("/run/leases/pool").contains(&"10.1.2.2".to_owned()));
-    assert_eq!(host.list_folder("/var/lib/cni/networks"), Vec::<String>::new());
+    assert!(host.list_directory("/run/leases/pool").contains(&"10.1.2.2".to_owned()));
+    assert_eq!(host.list_directory("/var/lib/cni/networks"), Vec::<String>::new());
 }
 
 #[test]

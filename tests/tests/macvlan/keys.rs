@@ -158,7 +158,7 @@ fn without_ipam_the_container_gets_a_link_without_addresses() {
         assert!(result["ips"].is_null() && result["routes"].is_null(), "{result:?}");
         assert!(one.link("eth0").up);
         assert_eq!(one.address_texts("eth0"), Vec::<String>::new());
-        assert_eq!(host.list_folder("/var/lib/cni"), Vec::<String>::new());
+        assert_eq!(host.list_directory("/var/lib/cni"), Vec::<String>::new());
         one.run("ip addr add 10.1.2.77/24 dev eth0");
         one.assert_reaches("10.1.2.20");
         lan.station.assert_reaches("10.1.2.77");

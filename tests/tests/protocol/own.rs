@@ -181,7 +181,7 @@ fn a_relative_cni_path_works() {
     let host = Host::new();
     let one = host.sandbox("one");
     // The working directory of calls is `/`.
-    let relative = host.plugins().folder().trim_start_matches('/').to_owned();
+    let relative = host.plugins().directory().trim_start_matches('/').to_owned();
     host.call("ADD", &network(), &one).env("CNI_PATH", &format!("nonexistent:{relative}")).run().succeeds();
 }
 

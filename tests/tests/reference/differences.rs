@@ -59,7 +59,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
     difference("unknown ipam, deleted: ", "the missing IPAM plugin is noticed before the bridge is created"),
     difference("ipam with a slash, deleted: ", "the invalid IPAM plugin is noticed before the bridge is created"),
     difference("outside address, deleted: file", "the request is refused before an address is reserved"),
-    difference(", deleted: file /var/lib/cni/networks/", "a refused ADD, or DEL, does not create the folder"),
+    difference(", deleted: file /var/lib/cni/networks/", "a refused ADD, or DEL, does not create the directory"),
     difference(
         ": host sysctl net/ipv6/conf/<host end of *accept_ra",
         "the bridge receives the frames of its ports and refuses router advertisements, so the port need not",
@@ -76,7 +76,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
         "errors have the specification's code, or one above 99; the reference plugins' is often 999",
     ),
     difference(": result.details", "the details say what to do"),
-    difference("unknown ipam, *: result.msg", "the message has the folders in which the plugin was searched"),
+    difference("unknown ipam, *: result.msg", "the message has the directories in which the plugin was searched"),
     difference("bad subnet, ADD of *: result.msg", "the message names the key"),
     difference("host bits, ADD of *: result.msg", "the message names the key"),
     difference("no ranges, ADD of *: result.msg", "the message names the key"),

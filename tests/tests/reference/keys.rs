@@ -72,9 +72,9 @@ fn all_plugins_and_keys_of_the_reference_exist() {
 #[track_caller]
 pub(crate) fn compare(reference: &Plugins) {
     let (host, ours) = (Host::new(), Plugins::under_test());
-    let folder = fs::read_dir(reference.folder()).expect("read the folder of the reference plugins");
+    let directory = fs::read_dir(reference.directory()).expect("read the directory of the reference plugins");
     let mut kinds: Vec<String> =
-        folder.map(|entry| entry.expect("read the folder").file_name().into_string().expect("UTF-8")).collect();
+        directory.map(|entry| entry.expect("read the directory").file_name().into_string().expect("UTF-8")).collect();
     // Debian's containerd installs this plugin of its own tests in the same directory.
     kinds.retain(|kind| kind != "cni-bridge-fp");
     kinds.sort();
@@ -83,7 +83,7 @@ pub(crate) fn compare(reference: &Plugins) {
     assert!(common.contains("cniVersion"), "no names were found in the reference's loopback: {common:?}");
     let mut missing = Vec::new();
     for kind in kinds {
-        let program = Path::new(ours.folder()).join(&kind);
+        let program = Path::new(ours.directory()).join(&kind);
         if !program.exists() {
             missing.push(format!("the plugin {kind}"));
             continue;

@@ -19,7 +19,7 @@ static NEWEST_DIFFERENCES: &[Difference] = &[
     difference(" routes, added: s0 route *\"metric\":77", "the reference plugin ignores mtu and advmss"),
     difference(" routes, CHECK of s0", "the reference plugin searches routes of other tables in the main one"),
     difference("tuning *: file /run/cni/*.json content", "the saved values have the network, by which GC finds them"),
-    difference("tuning *: file /run/cni/", "0700; the reference plugin creates folders that only root can enter"),
+    difference("tuning *: file /run/cni/", "0700; the reference plugin creates directories that only root can enter"),
     difference("disableContainerInterface, CHECK of s0", "CHECK of the reference plugin fails without ipam"),
     difference("host-device*, added: s0 link *.ifalias", "the alias has the owner, too"),
     difference("host-device*, added: s0 link *.group$", "the group has the network"),

@@ -11,7 +11,7 @@ const SETTINGS: &str = "/etc/modprobe.d/cnm-test.conf";
 /// Removes a module from the kernel, and keeps the kernel from loading it again. Other modules that an earlier call has
 /// removed can be loaded again.
 fn remove_module(host: &Host, module: &str) {
-    fs::write(SETTINGS, format!("install {module} /bin/false\n")).expect("a folder for settings");
+    fs::write(SETTINGS, format!("install {module} /bin/false\n")).expect("a directory for settings");
     // The rules of earlier tests disappear a moment after them.
     eventually("the module is unused", || {
         let removed = host.try_run(&format!("modprobe --remove {module}"));

@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Host};
 use serde_json::json;
 
-use crate::{FOLDER, network, tuning};
+use crate::{DIRECTORY, network, tuning};
 
 /// All attributes that Debian's version of the reference plugin can change.
 fn all_attributes() -> Conf {
@@ -29,19 +29,19 @@ fn add_changes_attributes_and_del_restores_them() {
     assert!(link.json["flags"].as_array().expect("flags").iter().any(|flag| flag == "ALLMULTI"));
     assert_eq!(result.mac("eth0").as_deref(), Some("02:00:00:00:00:77"));
     assert_eq!(result.interfaces(), attached.interfaces());
-    let saved = host.read_file(&format!("{FOLDER}/one_eth0.json")).expect("a file with the original values");
+    let saved = host.read_file(&format!("{DIRECTORY}/one_eth0.json")).expect("a file with the original values");
     let saved: serde_json::Value = serde_json::from_str(&saved).expect("JSON");
     assert_eq!(
         (&saved["mac"], &saved["mtu"], &saved["promisc"], &saved["allmulti"]),
         (&json!(original.mac), &json!(1500), &json!(false), &json!(false))
     );
     host.del(&all_attributes().prev_result(&result), &one).succeeds_silently();
-    assert_eq!(host.list_folder(FOLDER), Vec::<String>::new());
+    assert_eq!(host.list_directory(DIRECTORY), Vec::<String>::new());
     // The directory of the saved values stays.
     let mut expected = before.clone();
-    for folder in ["file /run/cni/", "file /run/cni/tuning/"] {
-        if let Some(mode) = host.snapshot().entries().get(folder) {
-            expected = expected.with_entry(folder, mode);
+    for directory in ["file /run/cni/", "file /run/cni/tuning/"] {
+        if let Some(mode) = host.snapshot().entries().get(directory) {
+            expected = expected.with_entry(directory, mode);
         }
     }
     host.assert_unchanged(&expected);
@@ -79,13 +79,13 @@ fn args_cni_override_the_configuration() {
 }
 
 #[test]
-fn data_dir_sets_the_folder_of_saved_values() {
+fn data_dir_sets_the_directory_of_saved_values() {
     let (host, one, attached) = Host::with_container(&network());
-    let conf = tuning().with("dataDir", "/run/other/folder").with("mtu", 1400);
+    let conf = tuning().with("dataDir", "/run/other/directory").with("mtu", 1400);
     host.add_chained(&conf, &one, &attached).succeeds();
-    assert_eq!(host.list_folder("/run/other/folder"), ["one_eth0.json"]);
+    assert_eq!(host.list_directory("/run/other/directory"), ["one_eth0.json"]);
     host.del(&conf, &one).succeeds_silently();
-    assert_eq!(host.list_folder("/run/other/folder"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/run/other/directory"), Vec::<String>::new());
     assert_eq!(one.link("eth0").mtu, 1500);
 }
 

@@ -10,7 +10,7 @@ mod sysctls;
 use cnm_tests::Conf;
 
 /// The directory of the files in which the original values are saved.
-const FOLDER: &str = "/run/cni/tuning";
+const DIRECTORY: &str = "/run/cni/tuning";
 
 /// A network with IPv4 and IPv6.
 fn network() -> Conf {

@@ -57,7 +57,7 @@ fn invalid_files_are_listed_separately() {
     for (name, text) in corrupt {
         fs::write(cache.results().join(name), text).unwrap();
     }
-    fs::create_dir(cache.results().join("folder")).unwrap();
+    fs::create_dir(cache.results().join("directory")).unwrap();
     let content = cache.read().unwrap();
     assert_eq!(content.attachments, [attachment()]);
     assert_eq!(content.invalid_files.len(), 5);

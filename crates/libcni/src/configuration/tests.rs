@@ -54,7 +54,7 @@ fn errors_name_the_key_and_its_value() {
         ("[]", "expected an object, got []"),
         ("{}", "name: expected a string, got nothing"),
         (r#"{"name":"../x","plugins":[{"type":"a"}]}"#, "invalid characters found in network name; ../x"),
-        (r#"{"name":"n"}"#, "no plugins: add them to the list \"plugins\", or to the folder n"),
+        (r#"{"name":"n"}"#, "no plugins: add them to the list \"plugins\", or to the directory n"),
         (r#"{"name":"n","plugins":{}}"#, "plugins: expected a list, got {}"),
         (r#"{"name":"n","plugins":[7]}"#, "plugins[0]: expected an object, got 7"),
         (r#"{"name":"n","plugins":[{"type":"a"},{}]}"#, "plugins[1].type: expected a string, got nothing"),
@@ -96,7 +96,7 @@ fn a_directory_is_read_in_the_order_of_libcni() {
     write("05-again.conf", r#"{"name":"one","type":"d"}"#);
     write("99-broken.json", "{");
     write("notes.txt", "no configuration");
-    fs::create_dir(directory.path().join("folder.conflist")).unwrap();
+    fs::create_dir(directory.path().join("directory.conflist")).unwrap();
     let found = read_directory(directory.path()).unwrap();
     let networks: Vec<(&str, &str)> =
         found.networks.iter().map(|network| (network.name.as_str(), network.plugins[0].kind.as_str())).collect();

@@ -43,8 +43,8 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
 
 /// Saves the settings of `link` that will change, unless the file has them already.
 fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Error> {
-    let (folder, name) = (&tuning.folder, SavedAttributes::file_name(&tuning.owner));
-    let text = kernel.state_files().read(folder, &name)?;
+    let (directory, name) = (&tuning.directory, SavedAttributes::file_name(&tuning.owner));
+    let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
     let attributes = saved.attributes.or(&tuning.attributes.of(link));
@@ -52,17 +52,17 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     if text.as_deref() == Some(new.as_str()) {
         return Ok(());
     }
-    kernel.state_files().write(folder, &name, &new).map_err(|error| Error::new(Code::Io, error.to_string()))
+    kernel.state_files().write(directory, &name, &new).map_err(|error| Error::new(Code::Io, error.to_string()))
 }
 
 /// Restores the saved settings and deletes the file. It never fails, as in the reference plugin: an error would keep
 /// the rest of the chain from being detached. If the kernel refuses a change, the file stays for the next DEL.
-pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, folder: &str) {
+pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     let name = SavedAttributes::file_name(owner);
-    let Ok(Some(text)) = kernel.state_files().read(folder, &name) else { return };
+    let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
     let saved = SavedAttributes::parse(&text).unwrap_or_default().attributes;
     if !kernel.has_sandbox() || restore_link(kernel, owner, &saved) {
-        let _ = kernel.state_files().remove(folder, &name);
+        let _ = kernel.state_files().remove(directory, &name);
     }
 }
 
@@ -83,20 +83,20 @@ fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> b
 pub(crate) fn remove_invalid(
     kernel: &mut dyn Kernel,
     network: &str,
-    folder: &str,
+    directory: &str,
     valid: &[Owner],
 ) -> Result<(), Error> {
     let keep: HashSet<String> = valid.iter().map(SavedAttributes::file_name).collect();
     let network = OwnerTag::network_hash(network);
     let is_of_network = |saved: &SavedAttributes| saved.tag.as_ref().is_some_and(|tag| tag.network == network);
     let mut failures = Failures::default();
-    for name in kernel.state_files().list(folder)? {
+    for name in kernel.state_files().list(directory)? {
         if keep.contains(&name) {
             continue;
         }
-        let text = failures.or_default(kernel.state_files().read(folder, &name));
+        let text = failures.or_default(kernel.state_files().read(directory, &name));
         if text.is_some_and(|text| SavedAttributes::parse(&text).is_ok_and(|saved| is_of_network(&saved))) {
-            failures.add(kernel.state_files().remove(folder, &name));
+            failures.add(kernel.state_files().remove(directory, &name));
         }
     }
     failures.into_result()

@@ -106,7 +106,7 @@ fn add_explains_a_sysctl_that_the_kernel_does_not_have() {
         owner: eth0(),
         variables: vec![("net/ipv4/conf/eth7/arp_filter".into(), "1".into())],
         attributes: Attributes::default(),
-        folder: String::new(),
+        directory: String::new(),
     }));
     let error = driver.add(&mut FakeKernel::new()).unwrap_err();
     assert_says(&error, "net/ipv4/conf/eth7/arp_filter", "the kernel has no net/ipv4/conf/eth7/arp_filter there");

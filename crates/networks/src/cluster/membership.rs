@@ -12,7 +12,7 @@ use agent_protocol::{AGENT_PORT, CONFIG_FILE, Request};
 use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::runtime::Runtime;
-use model::{OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, OVERLAY_AGENT_SOCKET};
+use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use system::daemon::has_systemd;
@@ -156,7 +156,8 @@ pub fn leave() -> Result<Option<Removed>, Error> {
     }
 
     let failed = |path: &str, error| Error::new(Code::Io, format!("cannot delete {path}: {error}"));
-    for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER].into_iter().filter(|path| Path::new(path).exists())
+    for directory in
+        [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().filter(|path| Path::new(path).exists())
     {
         fs::remove_dir_all(directory).map_err(|error| failed(directory, error))?;
     }

@@ -15,7 +15,7 @@ use libcni::container;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, lock_network};
 use linux::Linux;
-use model::{LockMode, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER, Owner};
+use model::{LockMode, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Owner};
 use system::progress;
 
 use crate::cluster::definitions;
@@ -101,7 +101,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     if let Some(SharedNetwork { vni, .. }) = definitions::definition(network) {
         // `overlay-agent` notices it, and releases this host's subnet. Ignore errors: the file exists only with an
         // agent.
-        for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_FOLDER] {
+        for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY] {
             let _ = fs::remove_file(Path::new(directory).join(format!("{vni}.json")));
         }
     }

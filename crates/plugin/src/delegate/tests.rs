@@ -7,9 +7,9 @@ use cni::{Code, Version};
 use super::*;
 
 /// A directory with plugins that are shell scripts.
-struct Folder(tempfile::TempDir);
+struct Directory(tempfile::TempDir);
 
-impl Folder {
+impl Directory {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -44,7 +44,7 @@ fn request(command: Command, path: &str) -> Request {
 
 #[test]
 fn finds_the_first_regular_file() {
-    let (one, two) = (Folder::new(), Folder::new());
+    let (one, two) = (Directory::new(), Directory::new());
     fs::create_dir(one.0.path().join("x")).unwrap();
     fs::write(two.0.path().join("x"), "").unwrap();
     symlink("x", two.0.path().join("link")).unwrap();
@@ -69,37 +69,37 @@ fn finds_the_first_regular_file() {
 
 #[test]
 fn a_delegate_gets_the_same_variables_and_input() {
-    let folder = Folder::new();
-    folder.script(
+    let directory = Directory::new();
+    directory.script(
         "x",
         r#"here=$(dirname "$0")
 env | grep ^CNI_ | sort > "$here/env"
 cat > "$here/stdin"
 echo '{"cniVersion":"1.0.0","ips":[{"address":"10.0.0.9/24"}]}'"#,
     );
-    let request = request(Command::Add, folder.path());
+    let request = request(Command::Add, directory.path());
     let delegate = Delegate::find(Cow::Borrowed(&request), "x", &[]).unwrap();
     let result = delegate.add().unwrap();
     assert_eq!(result.ips[0].address, "10.0.0.9/24".parse().unwrap());
-    assert_eq!(fs::read(folder.0.path().join("stdin")).unwrap(), request.stdin);
-    let variables = fs::read_to_string(folder.0.path().join("env")).unwrap();
+    assert_eq!(fs::read(directory.0.path().join("stdin")).unwrap(), request.stdin);
+    let variables = fs::read_to_string(directory.0.path().join("env")).unwrap();
     assert_eq!(
         variables,
         format!(
             "CNI_ARGS=IP=10.0.0.9\nCNI_COMMAND=ADD\nCNI_CONTAINERID=c1\nCNI_IFNAME=eth0\nCNI_NETNS=/run/netns/one\nCNI_PATH={}\n",
-            folder.path()
+            directory.path()
         )
     );
     delegate.del().unwrap();
-    let variables = fs::read_to_string(folder.0.path().join("env")).unwrap();
+    let variables = fs::read_to_string(directory.0.path().join("env")).unwrap();
     assert!(variables.contains("CNI_COMMAND=DEL\n"), "{variables}");
 }
 
 #[test]
 fn an_error_keeps_code_message_and_details() {
-    let folder = Folder::new();
-    folder.script("x", r#"echo noise >&2; echo '{"code":50,"msg":"pool is full","details":"10.0.0.0/30"}'; exit 1"#);
-    let request = request(Command::Status, folder.path());
+    let directory = Directory::new();
+    directory.script("x", r#"echo noise >&2; echo '{"code":50,"msg":"pool is full","details":"10.0.0.0/30"}'; exit 1"#);
+    let request = request(Command::Status, directory.path());
     let error = Delegate::find(Cow::Borrowed(&request), "x", &[]).unwrap().status().unwrap_err();
     assert_eq!(error, Error::new(Code::NotAvailable, "pool is full").with_details("10.0.0.0/30"));
 }
@@ -111,33 +111,33 @@ fn a_failure_without_an_error_object_has_the_text_of_libcni() {
         ("echo boom >&2; exit 1", r#"netplugin failed: "boom\n": exit status 1"#),
         ("kill -9 $$", "netplugin failed with no error message: signal: killed"),
     ] {
-        let folder = Folder::new();
-        folder.script("x", body);
-        let error = execute(&folder.0.path().join("x"), &[], b"").unwrap_err();
+        let directory = Directory::new();
+        directory.script("x", body);
+        let error = execute(&directory.0.path().join("x"), &[], b"").unwrap_err();
         assert_eq!((error.code.number(), error.msg.as_str()), (0, text));
     }
     for answer in ["log line", r#"{"code":-1,"msg":"x"}"#, r#"{"code":1.5,"msg":"x"}"#, "[]"] {
-        let folder = Folder::new();
-        folder.script("x", &format!("echo '{answer}'; exit 1"));
-        let error = execute(&folder.0.path().join("x"), &[], b"").unwrap_err();
+        let directory = Directory::new();
+        directory.script("x", &format!("echo '{answer}'; exit 1"));
+        let error = execute(&directory.0.path().join("x"), &[], b"").unwrap_err();
         assert!(error.msg.starts_with("netplugin failed but error parsing its diagnostic message "), "{error}");
     }
 }
 
 #[test]
 fn the_error_names_a_program_that_cannot_be_started() {
-    let folder = Folder::new();
-    fs::write(folder.0.path().join("x"), "no program").unwrap();
-    let error = execute(&folder.0.path().join("x"), &[], b"").unwrap_err();
-    assert!(error.msg.starts_with(&format!("cannot execute plugin {}/x: ", folder.path())), "{error}");
+    let directory = Directory::new();
+    fs::write(directory.0.path().join("x"), "no program").unwrap();
+    let error = execute(&directory.0.path().join("x"), &[], b"").unwrap_err();
+    assert!(error.msg.starts_with(&format!("cannot execute plugin {}/x: ", directory.path())), "{error}");
 }
 
 #[test]
 fn output_that_is_no_result_is_an_error() {
     for (answer, good) in [("", false), ("null", true), ("{}", true), ("hello", false), (r#"{"ips":7}"#, false)] {
-        let folder = Folder::new();
-        folder.script("x", &format!("cat > /dev/null; printf '%s' '{answer}'"));
-        let request = request(Command::Add, folder.path());
+        let directory = Directory::new();
+        directory.script("x", &format!("cat > /dev/null; printf '%s' '{answer}'"));
+        let request = request(Command::Add, directory.path());
         let result = Delegate::find(Cow::Borrowed(&request), "x", &[]).unwrap().add();
         assert_eq!(result.is_ok(), good, "{answer:?}: {result:?}");
     }
@@ -180,12 +180,12 @@ impl Plugin for Recorder {
 
 #[test]
 fn the_own_executable_is_called_without_a_child_process() {
-    let folder = Folder::new();
+    let directory = Directory::new();
     // A symbolic link, because a hard link must be on the same file system.
-    symlink(std::env::current_exe().unwrap(), folder.0.path().join("recorder")).unwrap();
-    symlink(std::env::current_exe().unwrap(), folder.0.path().join("other")).unwrap();
+    symlink(std::env::current_exe().unwrap(), directory.0.path().join("recorder")).unwrap();
+    symlink(std::env::current_exe().unwrap(), directory.0.path().join("other")).unwrap();
     let recorder = Recorder(Mutex::default());
-    let request = request(Command::Add, folder.path());
+    let request = request(Command::Add, directory.path());
     let delegate = Delegate::find(Cow::Borrowed(&request), "recorder", &[&recorder]).unwrap();
     assert!(delegate.built_in.is_some());
     let valid = [Attachment { container_id: "c1".into(), ifname: "eth0".into() }];
@@ -196,10 +196,10 @@ fn the_own_executable_is_called_without_a_child_process() {
     delegate.status().unwrap();
     assert_eq!(*recorder.0.lock().unwrap(), [Command::Add, Command::Del, Command::Check, Command::Gc, Command::Status]);
     assert!(Delegate::find(Cow::Borrowed(&request), "other", &[&recorder]).unwrap().built_in.is_none());
-    symlink(std::env::current_exe().unwrap(), folder.0.path().join("recorder-ipam")).unwrap();
+    symlink(std::env::current_exe().unwrap(), directory.0.path().join("recorder-ipam")).unwrap();
     assert!(Delegate::find(Cow::Borrowed(&request), "recorder-ipam", &[&recorder]).unwrap().built_in.is_some());
 
-    let replaced = Folder::new();
+    let replaced = Directory::new();
     replaced.script("recorder", "exit 0");
     let request = self::request(Command::Add, replaced.path());
     assert!(Delegate::find(Cow::Borrowed(&request), "recorder", &[&recorder]).unwrap().built_in.is_none());

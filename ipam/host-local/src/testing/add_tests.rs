@@ -33,11 +33,11 @@ pub(super) fn del(container: &str, conf: &str) -> Result<(), Error> {
 
 #[test]
 fn files_are_those_of_the_reference_plugin() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(&data.path().join("made/on/demand"), DUAL, "");
     assert_eq!(addresses(&add("c0ffee", &conf)), ["10.7.0.2/29", "fd00:7::2/64"]);
-    let folder = data.path().join("made/on/demand/net");
-    let mut names: Vec<_> = fs::read_dir(&folder)
+    let directory = data.path().join("made/on/demand/net");
+    let mut names: Vec<_> = fs::read_dir(&directory)
         .expect("made")
         .map(|entry| {
             let entry = entry.expect("an entry");
@@ -55,12 +55,12 @@ fn files_are_those_of_the_reference_plugin() {
         file("lock", 0o750, ""),
     ];
     assert_eq!(names, expected);
-    assert_eq!(fs::metadata(&folder).expect("metadata").permissions().mode() & 0o7777, 0o755);
+    assert_eq!(fs::metadata(&directory).expect("metadata").permissions().mode() & 0o7777, 0o755);
 }
 
 #[test]
 fn released_addresses_are_reused_after_all_others() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
     for (id, address) in [("a", "10.7.0.2/29"), ("b", "10.7.0.3/29"), ("c", "10.7.0.4/29")] {
         assert_eq!(addresses(&add(id, &conf)), [address]);
@@ -83,7 +83,7 @@ fn released_addresses_are_reused_after_all_others() {
 
 #[test]
 fn if_one_set_is_full_the_addresses_of_the_others_are_released() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let one = conf(data.path(), r#""ranges":[[{"subnet":"fd00:7::/64"}]]"#, "");
     add("a", &one).expect("a free address");
     let before = reservations(data.path());
@@ -98,7 +98,7 @@ fn if_one_set_is_full_the_addresses_of_the_others_are_released() {
 
 #[test]
 fn addresses_can_be_requested() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let ways = r#","args":{"cni":{"ips":["fd00:7::99/64"]}},"runtimeConfig":{"ips":["10.7.0.5"]}"#;
     assert_eq!(addresses(&add("a", &conf(data.path(), DUAL, ways))), ["10.7.0.5/29", "fd00:7::99/64"]);
     let mut by_args = request(Command::Add, "b", &conf(data.path(), DUAL, ""));
@@ -149,7 +149,7 @@ fn addresses_can_be_requested() {
 /// In podman: `--network web:ip=10.7.0.4,ip=10.7.0.2`.
 #[test]
 fn several_addresses_of_one_subnet_can_be_requested() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let requested = r#","runtimeConfig":{"ips":["10.7.0.4","10.7.0.2"]}"#;
     let given = addresses(&add("a", &conf(data.path(), DUAL, requested)));
     assert_eq!(given, ["10.7.0.4/29", "10.7.0.2/29", "fd00:7::2/64"]);
@@ -160,7 +160,7 @@ fn several_addresses_of_one_subnet_can_be_requested() {
 /// The range is for automatic addresses, as `--ip-range` in Docker.
 #[test]
 fn a_requested_address_may_be_outside_of_the_range() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let range = r#""subnet":"10.7.0.0/24","rangeStart":"10.7.0.64","rangeEnd":"10.7.0.127""#;
     let plain = conf(data.path(), range, "");
     let with_ip = |ip: &str| conf(data.path(), range, &format!(r#","runtimeConfig":{{"ips":["{ip}"]}}"#));
@@ -180,7 +180,7 @@ fn a_requested_address_may_be_outside_of_the_range() {
 /// All addresses of 127.0.0.0/8 belong to the host.
 #[test]
 fn only_containers_on_the_lan_of_the_host_cannot_get_its_addresses() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let on_host = r#""subnet":"127.7.0.0/16""#;
     let of_type = |kind: &str, more: &str| conf(data.path(), on_host, &format!(r#","type":"{kind}"{more}"#));
     for lan in [of_type("macvlan", ""), of_type("ipvlan", ""), of_type("bridge", "")] {
@@ -195,7 +195,7 @@ fn only_containers_on_the_lan_of_the_host_cannot_get_its_addresses() {
 
 #[test]
 fn results_have_gateway_routes_and_name_servers() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let resolv = data.path().join("resolv.conf");
     fs::write(&resolv, "nameserver 192.0.2.53\nsearch a b\n").expect("written");
     let ipam = format!(
@@ -221,7 +221,7 @@ fn results_have_gateway_routes_and_name_servers() {
 
 #[test]
 fn errors_of_the_configuration_name_its_path() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     for (ipam, text) in [
         (r#""x":1"#, "no IP ranges specified"),
         (r#""ranges":[]"#, "no IP ranges specified"),
@@ -265,7 +265,7 @@ fn errors_of_the_configuration_name_its_path() {
 
 #[test]
 fn network_names_cannot_be_paths() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     for name in ["..", "../evil", "a/b", ".", "", "/etc", "a/"] {
         let mut request = request(Command::Add, "a", &conf(data.path(), V4, ""));
         request.network = name.into();
@@ -278,7 +278,7 @@ fn network_names_cannot_be_paths() {
 
 #[test]
 fn long_container_ids_and_network_names_are_possible() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     for length in [255, 5000] {
         let id = "x".repeat(length);
         let mut request = request(Command::Add, &id, &conf(data.path(), V4, ""));
@@ -292,7 +292,7 @@ fn long_container_ids_and_network_names_are_possible() {
 
 #[test]
 fn large_ranges_are_possible() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let ranges = r#""ranges":[[{"subnet":"10.0.0.0/8"}],[{"subnet":"1100:200::/24"}]]"#;
     let last = r#","runtimeConfig":{"ips":["10.255.255.254","1100:2ff:ffff:ffff:ffff:ffff:ffff:ffff"]}"#;
     let last = conf(data.path(), ranges, last);
@@ -309,7 +309,7 @@ fn large_ranges_are_possible() {
 
 #[test]
 fn concurrent_adds_get_different_addresses() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = &conf(data.path(), r#""subnet":"10.7.0.0/24""#, "");
     let given: Vec<String> = std::thread::scope(|scope| {
         let call = |worker: usize| {
@@ -324,7 +324,7 @@ fn concurrent_adds_get_different_addresses() {
 
 #[test]
 fn no_container_gets_an_auxiliary_address() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let ipam = format!(r#"{V4},"auxiliaryAddresses":{{"a":"10.7.0.2","b":"10.7.0.4","c":"10.7.0.6"}}"#);
     let requested = add("c0", &conf(data.path(), &ipam, r#","runtimeConfig":{"ips":["10.7.0.4"]}"#));
     let error = requested.expect_err("refused");

@@ -39,7 +39,7 @@ fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni::Erro
 #[derive(Debug, Clone, Copy)]
 enum Before {
     /// The directory is missing.
-    NoFolder,
+    NoDirectory,
     /// Two containers, and an index.
     Index,
     /// Two containers, but no index.
@@ -49,23 +49,23 @@ enum Before {
     IncompleteFiles,
 }
 
-const ALL: [Before; 4] = [Before::NoFolder, Before::Index, Before::NoIndex, Before::IncompleteFiles];
+const ALL: [Before; 4] = [Before::NoDirectory, Before::Index, Before::NoIndex, Before::IncompleteFiles];
 
 fn prepare(data: &Path, before: Before) {
     let store = store(data, HostFiles);
-    let folder = &store.paths.folder;
-    if matches!(before, Before::NoFolder) {
+    let directory = &store.paths.directory;
+    if matches!(before, Before::NoDirectory) {
         return;
     }
     add(&store, "one").expect("free");
     add(&store, "two").expect("free");
     match before {
-        Before::NoFolder | Before::Index => {}
+        Before::NoDirectory | Before::Index => {}
         Before::NoIndex => fs::remove_file(&store.paths.index).expect("an index"),
         Before::IncompleteFiles => {
-            fs::write(folder.join("10.7.0.4"), "").expect("written");
-            fs::write(folder.join("fd00:7::4"), "\0\0\0").expect("written");
-            fs::write(folder.join("last_reserved_ip.0"), "10.7.0.3 and some rubbish").expect("written");
+            fs::write(directory.join("10.7.0.4"), "").expect("written");
+            fs::write(directory.join("fd00:7::4"), "\0\0\0").expect("written");
+            fs::write(directory.join("last_reserved_ip.0"), "10.7.0.3 and some rubbish").expect("written");
         }
     }
 }
@@ -98,7 +98,7 @@ fn at_every_call(verb: &str, fault: Fault, act: impl Fn(&Path, &Store<FaultyFile
     for before in ALL {
         for at in 0..=MAX_CALLS {
             assert!(at < MAX_CALLS, "too many calls");
-            let data = tempfile::tempdir().expect("a folder");
+            let data = tempfile::tempdir().expect("a directory");
             prepare(data.path(), before);
             let context = format!("{verb}, {before:?}, {fault:?} at call {at}");
             let store = store(data.path(), FaultyFiles::new(at, fault));

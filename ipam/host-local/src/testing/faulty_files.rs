@@ -61,7 +61,7 @@ impl FileSystem for FaultyFiles {
     counted! {
         open_lock(path: &Path) -> File;
         lock(file: &File) -> ();
-        create_folder(path: &Path) -> ();
+        create_directory(path: &Path) -> ();
         stat(path: &Path) -> Stat;
         stat_file(file: &File) -> Stat;
         set_modified(path: &Path, modified: i64) -> ();
@@ -73,7 +73,7 @@ impl FileSystem for FaultyFiles {
         write_at(file: &File, content: &[u8], offset: u64) -> ();
         rename(from: &Path, to: &Path) -> ();
         delete(path: &Path) -> ();
-        list(folder: &Path, each: &mut dyn FnMut(&str)) -> ();
+        list(directory: &Path, each: &mut dyn FnMut(&str)) -> ();
     }
 
     fn write(&self, file: &File, content: &[u8]) -> io::Result<()> {

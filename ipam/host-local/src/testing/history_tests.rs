@@ -149,7 +149,7 @@ fn is_valid(reservation: Reservation<'_>, valid: &BTreeSet<u8>) -> bool {
 /// Applies a step to the directory and the model, and compares the results.
 fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseError> {
     let store = store(data, HostFiles);
-    let folder = &store.paths.folder;
+    let directory = &store.paths.directory;
     let add = |container: u8, requested: Option<Address>| -> Result<Option<Vec<Address>>, Error> {
         let given = allocate(&mut store.lock()?, &sets(), requested.as_slice(), &owner(container));
         Ok(given.ok().map(|given| given.iter().map(|ip| Address::from(ip.address.addr())).collect()))
@@ -177,21 +177,21 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
             prop_assert!(store.errors.is_empty());
         }
         Step::Write(at, container) => {
-            fs::create_dir_all(folder).expect("a folder");
+            fs::create_dir_all(directory).expect("a directory");
             let content = match container {
                 Some((container, true)) => owner(*container).content(),
                 Some((container, false)) => owner(*container).container,
                 None => String::new(),
             };
             // Like the reference plugin, only if there is no file. The index cannot notice that a file is overwritten.
-            let path = folder.join(address(*at).to_string());
+            let path = directory.join(address(*at).to_string());
             if !path.exists() {
                 fs::write(&path, &content).expect("written");
                 model.files.insert(address(*at), content);
             }
         }
         Step::Remove(at) => {
-            let _absent = fs::remove_file(folder.join(address(*at).to_string()));
+            let _absent = fs::remove_file(directory.join(address(*at).to_string()));
             model.files.remove(&address(*at));
         }
         Step::LastReserved(at) => {
@@ -199,7 +199,7 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
                 "invalid text that is longer than every IPv6 address, so that it must be cut off".into(),
                 |at| address(at).to_string(),
             );
-            let _no_directory = fs::write(folder.join("last_reserved_ip.0"), text);
+            let _no_directory = fs::write(directory.join("last_reserved_ip.0"), text);
         }
         Step::Index(at) => match (at, fs::read(&store.paths.index)) {
             (Some(at), Ok(mut bytes)) if !bytes.is_empty() => {
@@ -227,7 +227,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
     #[test]
     fn the_reservations_are_those_of_the_model(steps in prop::collection::vec(step(), 1..160)) {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let mut model = Model::default();
         for step in &steps {
             run_step(data.path(), &mut model, step)?;

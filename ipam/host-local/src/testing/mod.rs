@@ -63,8 +63,8 @@ pub(crate) fn reservations(data_dir: &Path) -> BTreeMap<String, String> {
 /// Whether the next process would use the index. If so, it must be the same as a new one.
 pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let store = store(data_dir, HostFiles);
-    let Ok(folder) = store.files.stat(&store.paths.folder) else { return false };
-    let index = Index::open(&store.files, &store.paths.index, &folder, &store.boot);
+    let Ok(directory) = store.files.stat(&store.paths.directory) else { return false };
+    let index = Index::open(&store.files, &store.paths.index, &directory, &store.boot);
     let Some(mut index) = index else { return false };
     let (mut new, errors) = store.retain(&mut |_, _| true).expect("readable");
     assert!(errors.is_empty(), "{errors:?}");

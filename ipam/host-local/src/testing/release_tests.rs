@@ -32,7 +32,7 @@ fn make_older_than_boot(data: &Path, name: &str) {
 
 #[test]
 fn reservations_without_an_interface_name_are_found() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
     fs::create_dir(data.path().join("net")).expect("made");
     fs::write(data.path().join("net/10.7.0.3"), "old\n").expect("written");
@@ -48,7 +48,7 @@ fn reservations_without_an_interface_name_are_found() {
 
 #[test]
 fn del_releases_addresses_outside_the_ranges() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     add("a", &conf(data.path(), DUAL, "")).expect("a free address");
     add("b", &conf(data.path(), DUAL, "")).expect("a free address");
     del("a", &conf(data.path(), r#""subnet":"192.0.2.0/24""#, "")).expect("works");
@@ -57,8 +57,8 @@ fn del_releases_addresses_outside_the_ranges() {
 }
 
 #[test]
-fn only_add_creates_the_folder() {
-    let data = tempfile::tempdir().expect("a folder");
+fn only_add_creates_the_directory() {
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
     del("a", &conf).expect("absent is success");
     let error = check("a", &conf).expect_err("absent");
@@ -71,7 +71,7 @@ fn only_add_creates_the_folder() {
 
 #[test]
 fn check_finds_addresses_that_are_not_reserved() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     add("a", &conf(data.path(), DUAL, "")).expect("a free address");
     let prev = |addresses: &str| format!(r#","prevResult":{{"cniVersion":"1.1.0","ips":[{addresses}]}}"#);
     let right = prev(r#"{"address":"10.7.0.2/29"},{"address":"fd00:7::2/64"},{"address":"192.0.2.1/24"}"#);
@@ -87,7 +87,7 @@ fn check_finds_addresses_that_are_not_reserved() {
 
 #[test]
 fn gc_keeps_valid_attachments_and_notes() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), r#""subnet":"10.7.0.0/24""#, "");
     for id in ["a", "b", "c"] {
         add(id, &conf).expect("a free address");
@@ -112,7 +112,7 @@ fn gc_keeps_valid_attachments_and_notes() {
 #[test]
 fn reservations_from_before_the_boot_are_free_at_once() {
     for id in ["a", "new"] {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let static_address = conf(data.path(), DUAL, r#","runtimeConfig":{"ips":["10.7.0.2"]}"#);
         add("a", &static_address).expect("a free address");
         add("b", &conf(data.path(), DUAL, "")).expect("a free address");
@@ -128,7 +128,7 @@ fn reservations_from_before_the_boot_are_free_at_once() {
 /// A single word is the id of a container whose reservation is from the reference plugin 0.7, or a note.
 #[test]
 fn a_single_word_from_before_the_boot_reserves_an_address_until_no_other_is_free() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
     add("a", &conf).expect("a free address");
     for old in ["10.7.0.3", "10.7.0.5"] {
@@ -146,7 +146,7 @@ fn a_single_word_from_before_the_boot_reserves_an_address_until_no_other_is_free
 
 #[test]
 fn an_administrators_note_is_never_released() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
     for id in ["a", "b", "c", "d"] {
         add(id, &conf).expect("a free address");
@@ -160,7 +160,7 @@ fn an_administrators_note_is_never_released() {
 
 #[test]
 fn status_fails_if_add_would_fail() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf_v4 = conf(data.path(), V4, "");
     for id in ["a", "b", "c", "d", "e"] {
         status(&conf_v4).expect("a free address");
@@ -186,8 +186,8 @@ fn status_fails_if_add_would_fail() {
 }
 
 #[test]
-fn a_file_instead_of_the_folder_has_its_own_error_code() {
-    let data = tempfile::tempdir().expect("a folder");
+fn a_file_instead_of_the_directory_has_its_own_error_code() {
+    let data = tempfile::tempdir().expect("a directory");
     fs::write(data.path().join("net"), "a file").expect("written");
     let conf = conf(data.path(), V4, "");
     let error = add("a", &conf).expect_err("a file");
@@ -196,15 +196,15 @@ fn a_file_instead_of_the_folder_has_its_own_error_code() {
 }
 
 #[test]
-fn folders_sockets_and_large_files_reserve_their_address() {
-    let data = tempfile::tempdir().expect("a folder");
+fn directories_sockets_and_large_files_reserve_their_address() {
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(data.path(), V4, "");
-    let folder = data.path().join("net");
-    fs::create_dir_all(folder.join("10.7.0.2")).expect("made");
-    let _socket = std::os::unix::net::UnixListener::bind(folder.join("10.7.0.3")).expect("bound");
-    std::os::unix::fs::symlink("/nonexistent", folder.join("10.7.0.4")).expect("made");
-    fs::write(folder.join("10.7.0.5"), "x".repeat(100_000)).expect("written");
-    let fifo = folder.join("10.7.0.6");
+    let directory = data.path().join("net");
+    fs::create_dir_all(directory.join("10.7.0.2")).expect("made");
+    let _socket = std::os::unix::net::UnixListener::bind(directory.join("10.7.0.3")).expect("bound");
+    std::os::unix::fs::symlink("/nonexistent", directory.join("10.7.0.4")).expect("made");
+    fs::write(directory.join("10.7.0.5"), "x".repeat(100_000)).expect("written");
+    let fifo = directory.join("10.7.0.6");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("made");
     // The symbolic link leads nowhere, and the FIFO is empty.
     assert_eq!(addresses(&add("a", &conf)), ["10.7.0.4/29"]);
@@ -216,7 +216,7 @@ fn folders_sockets_and_large_files_reserve_their_address() {
 
 #[test]
 fn del_releases_all_addresses_of_a_container() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     for number in 10..60 {
         let rest = format!(r#","runtimeConfig":{{"ips":["10.7.0.{number}"]}}"#);
         add("a", &conf(data.path(), r#""subnet":"10.7.0.0/24""#, &rest)).expect("free");

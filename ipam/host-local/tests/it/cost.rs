@@ -24,11 +24,11 @@ fn trace(verb: &str, container: &str, conf: &str) -> Vec<String> {
 
 /// Creates reservations without an index.
 fn create_reservations(data: &Path, count: u32) {
-    let folder = data.join("net");
-    fs::create_dir(&folder).expect("made");
+    let directory = data.join("net");
+    fs::create_dir(&directory).expect("made");
     for number in 0..count {
         let address = std::net::Ipv4Addr::from_bits(0x0a07_0002 + number);
-        fs::write(folder.join(address.to_string()), format!("old{number}\r\neth0")).expect("written");
+        fs::write(directory.join(address.to_string()), format!("old{number}\r\neth0")).expect("written");
     }
 }
 
@@ -36,7 +36,7 @@ fn create_reservations(data: &Path, count: u32) {
 fn count_calls(verb: &str, container: &str, conf: &str, limit: usize) -> usize {
     let calls = trace(verb, container, conf);
     let text = calls.join("\n");
-    assert!(!text.contains("getdents"), "{verb} {container} lists the folder\n{text}");
+    assert!(!text.contains("getdents"), "{verb} {container} lists the directory\n{text}");
     assert!(calls.len() <= limit, "{verb} {container}: {} calls\n{text}", calls.len());
     calls.len()
 }
@@ -45,7 +45,7 @@ fn count_calls(verb: &str, container: &str, conf: &str, limit: usize) -> usize {
 fn add_and_del_make_the_same_calls_with_0_and_20000_reservations() {
     let mut costs = Vec::new();
     for count in [0, 20_000] {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let conf = conf(data.path(), r#""subnet":"10.7.0.0/16""#);
         create_reservations(data.path(), count);
         // The first call creates the index.

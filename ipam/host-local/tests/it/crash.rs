@@ -11,7 +11,7 @@ use crate::support::{OURS, Random, addresses, call, conf, reservations, start};
 #[expect(clippy::disallowed_methods, reason = "the moment to kill is a time")]
 #[test]
 fn after_kills_at_random_moments_all_addresses_can_be_reserved() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = &conf(data.path(), r#""ranges":[[{"subnet":"10.7.0.0/25"}],[{"subnet":"fd00:7::/121"}]]"#);
     thread::scope(|scope| {
         for worker in 0..4_u64 {
@@ -68,7 +68,7 @@ const CALLS: [&str; 14] = [
 #[test]
 fn after_a_kill_at_any_system_call_all_addresses_can_be_reserved() {
     assert!(Path::new("/usr/bin/strace").exists(), "strace is missing; install it with: apt-get install strace");
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = &conf(data.path(), r#""ranges":[[{"subnet":"10.7.0.0/29"}],[{"subnet":"fd00:7::/125"}]]"#);
     for (verb, prepared) in [("ADD", false), ("ADD", true), ("DEL", true)] {
         let mut killed = 0;
@@ -119,7 +119,7 @@ fn absent(error: std::io::Error) -> std::io::Result<()> {
 
 #[test]
 fn processes_and_threads_in_parallel_get_different_addresses() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = &conf(data.path(), r#""subnet":"10.7.0.0/24""#);
     let add = |worker: usize| -> Vec<String> {
         (0..15)

@@ -7,7 +7,7 @@ use crate::support::OURS;
 /// Runs a shell script in a new mount namespace. There, `$P` is the plugin, `$D` the data directory, and `call VERB ID`
 /// calls the plugin for the network `net`.
 fn run_script(script: &str) {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let prologue = r#"
         set -eu
         mount --make-rprivate /
@@ -28,7 +28,7 @@ fn run_script(script: &str) {
 }
 
 #[test]
-fn the_folder_of_the_network_can_be_a_mount() {
+fn the_directory_of_the_network_can_be_a_mount() {
     run_script(
         r#"
         mkdir $D/net; mount -t tmpfs none $D/net
@@ -44,7 +44,7 @@ fn the_folder_of_the_network_can_be_a_mount() {
 }
 
 #[test]
-fn the_data_folder_can_be_read_only() {
+fn the_data_directory_can_be_read_only() {
     run_script(
         r#"
         mkdir $D/net; mount --bind $D $D; mount -t tmpfs none $D/net; mount -o remount,bind,ro $D
@@ -59,7 +59,7 @@ fn the_data_folder_can_be_read_only() {
 }
 
 #[test]
-fn errors_name_the_read_only_folder() {
+fn errors_name_the_read_only_directory() {
     run_script(
         r#"
         call ADD a | grep 10.7.0.2/24

@@ -65,7 +65,7 @@ fn results_and_errors_are_the_same() {
         let mut stores = Vec::new();
         let mut answers = Vec::new();
         for program in [reference(), *OURS] {
-            let data = tempfile::tempdir().expect("a folder");
+            let data = tempfile::tempdir().expect("a directory");
             let conf = conf(data.path(), ipam);
             // The second container gets the next address. The third call repeats the first one.
             let ids = ["a", "b", "a"];
@@ -90,7 +90,7 @@ fn results_and_errors_are_the_same() {
 
 #[test]
 fn both_can_be_used_in_turns() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = conf(
         data.path(),
         r#""ranges":[[{"subnet":"10.7.0.0/27"}],[{"subnet":"fd00:7::/123","rangeEnd":"fd00:7::1e"}]]"#,
@@ -144,7 +144,7 @@ fn both_can_be_used_in_turns() {
 
 #[test]
 fn both_can_be_used_at_the_same_time() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let conf = &conf(data.path(), r#""subnet":"10.7.0.0/26""#);
     thread::scope(|scope| {
         for worker in 0..6_u64 {

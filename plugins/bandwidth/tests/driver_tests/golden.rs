@@ -6,6 +6,6 @@ use bandwidth::Limiter;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    driver_tests::golden::compare_chained_plugin::<Limiter>(&folder, 20);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    driver_tests::golden::compare_chained_plugin::<Limiter>(&directory, 20);
 }

@@ -7,18 +7,18 @@ use dnsname::DnsName;
 use driver_tests::golden;
 use fake_kernel::FakeKernel;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<DnsName>(&folder(), 9);
+    golden::compare_chained_plugin::<DnsName>(&directory(), 9);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-aliases", "error-domain"];
     let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<DnsName>(&folder(), &cases, &RefCell::new(&mut host));
+    golden::del_accepts_invalid_configurations::<DnsName>(&directory(), &cases, &RefCell::new(&mut host));
 }

@@ -8,7 +8,7 @@ use fake_kernel::FakeKernel;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut host = FakeKernel::without_sandbox();
-    driver_tests::golden::compare_driver::<Dummy>(&folder, 4, &RefCell::new(&mut host));
+    driver_tests::golden::compare_driver::<Dummy>(&directory, 4, &RefCell::new(&mut host));
 }

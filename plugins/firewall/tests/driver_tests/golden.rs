@@ -7,18 +7,18 @@ use driver_tests::golden;
 use fake_kernel::FakeKernel;
 use firewall::Firewall;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Firewall>(&folder(), 15);
+    golden::compare_chained_plugin::<Firewall>(&directory(), 15);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-backend", "error-policy", "error-admin-chain"];
     let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<Firewall>(&folder(), &cases, &RefCell::new(&mut host));
+    golden::del_accepts_invalid_configurations::<Firewall>(&directory(), &cases, &RefCell::new(&mut host));
 }

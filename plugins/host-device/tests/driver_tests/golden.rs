@@ -9,8 +9,8 @@ use model::{Mac, Netns};
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut host = FakeKernel::without_sandbox();
     host.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-    driver_tests::golden::compare_driver::<HostDevice>(&folder, 14, &RefCell::new(&mut host));
+    driver_tests::golden::compare_driver::<HostDevice>(&directory, 14, &RefCell::new(&mut host));
 }

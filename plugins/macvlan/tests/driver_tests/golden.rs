@@ -9,9 +9,9 @@ use model::{Address, Change, Kernel, LinkName, Mac, Netns, Route};
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut host = host();
-    driver_tests::golden::compare_driver::<Macvlan>(&folder, 40, &RefCell::new(&mut host));
+    driver_tests::golden::compare_driver::<Macvlan>(&directory, 40, &RefCell::new(&mut host));
 }
 
 /// A host with the interface up0 and a default route by it.

@@ -7,18 +7,18 @@ use driver_tests::golden;
 use fake_kernel::FakeKernel;
 use portmap::Portmap;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Portmap>(&folder(), 45);
+    golden::compare_chained_plugin::<Portmap>(&directory(), 45);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-backend", "error-host-port-70000", "error-conditions-mixed"];
     let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<Portmap>(&folder(), &cases, &RefCell::new(&mut host));
+    golden::del_accepts_invalid_configurations::<Portmap>(&directory(), &cases, &RefCell::new(&mut host));
 }

@@ -6,6 +6,6 @@ use sbr::SourceRouter;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    driver_tests::golden::compare_chained_plugin::<SourceRouter>(&folder, 8);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    driver_tests::golden::compare_chained_plugin::<SourceRouter>(&directory, 8);
 }

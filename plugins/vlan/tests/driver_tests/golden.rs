@@ -8,7 +8,7 @@ use vlan::Vlan;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut host = FakeKernel::without_sandbox();
-    driver_tests::golden::compare_driver::<Vlan>(&folder, 11, &RefCell::new(&mut host));
+    driver_tests::golden::compare_driver::<Vlan>(&directory, 11, &RefCell::new(&mut host));
 }

@@ -6,6 +6,6 @@ use vrf::Vrf;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    driver_tests::golden::compare_chained_plugin::<Vrf>(&folder, 7);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    driver_tests::golden::compare_chained_plugin::<Vrf>(&directory, 7);
 }

@@ -14,9 +14,9 @@ use vxlan_overlay::Overlay;
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut host = host();
-    driver_tests::golden::compare_driver::<Overlay>(&folder, 18, &RefCell::new(&mut host));
+    driver_tests::golden::compare_driver::<Overlay>(&directory, 18, &RefCell::new(&mut host));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use cnm_tests::{OUTSIDE, eventually};
 use serde_json::json;
 
 /// The directories in which `ctr` of Debian and of upstream searches plugins.
-const FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
+const DIRECTORIES: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
 
 /// Starts containerd, and writes a network and mounts cnm's plugins where `ctr` searches them.
 fn start_containerd() -> Containerd {
@@ -19,8 +19,8 @@ fn start_containerd() -> Containerd {
         }],
     });
     containerd.write_file("/etc/cni/net.d/10-plain.conflist", network.to_string());
-    for folder in FOLDERS.iter().filter(|folder| std::path::Path::new(folder).is_dir()) {
-        let bind = ["--bind", containerd.plugins().folder(), folder];
+    for directory in DIRECTORIES.iter().filter(|directory| std::path::Path::new(directory).is_dir()) {
+        let bind = ["--bind", containerd.plugins().directory(), directory];
         let _ = containerd.run_with_env(&[], "mount", &bind).expect_success();
     }
     containerd
@@ -46,7 +46,7 @@ fn a_container_in_the_background_reaches_the_outside() {
     let container = containerd.sandbox_of_process("web", pid.unwrap_or_else(|| panic!("a process id: {task}")));
     container.assert_reaches("10.4.0.1");
     container.assert_reaches(OUTSIDE[0]);
-    let results = containerd.list_folder("/var/lib/cni/results");
+    let results = containerd.list_directory("/var/lib/cni/results");
     assert!(results.contains(&"plain-default-web-eth0".to_owned()), "{results:?}");
     drop(container);
     let _ = containerd.ctr("task rm --force web").expect_success();
@@ -79,11 +79,11 @@ mod own {
     fn ctr_and_cnm_use_the_same_networks() {
         let containerd = start_containerd();
         containerd.run("rm /etc/cni/net.d/10-plain.conflist");
-        let (program, folder) = (containerd.plugins().program("cnm"), containerd.plugins().folder());
+        let (program, directory) = (containerd.plugins().program("cnm"), containerd.plugins().directory());
         let cnm = |line: &str| {
             let words: Vec<&str> = line.split_whitespace().collect();
             let program = program.to_str().expect("a path");
-            containerd.run_with_env(&[("CNI_PATH", folder)], program, &words).expect_success()
+            containerd.run_with_env(&[("CNI_PATH", directory)], program, &words).expect_success()
         };
         cnm("network create --subnet 10.4.0.0/24 first");
         cnm("network create --subnet 10.4.1.0/24 second");

@@ -46,7 +46,7 @@ fn assert_restored(host: &Host, before: &BTreeSet<String>) {
 fn the_demonstration_succeeds_with_the_installed_programs() {
     for host in hosts_with_package() {
         // The temporary directory is visible on the host.
-        let copy = tempfile::tempdir().expect("a temporary folder");
+        let copy = tempfile::tempdir().expect("a temporary directory");
         let copy = copy.path().display();
         let project = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
         let copied = Host::new().try_run(&format!("cp -R {project}/demo {project}/conf-examples {copy}"));
@@ -158,7 +158,7 @@ fn unit_manual_and_completion_are_valid() {
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");
         assert_eq!(verified.error_text().lines().find(is_problem), None);
         host.run("bash -n /usr/share/bash-completion/completions/cnm");
-        for page in host.list_folder("/usr/share/man/man1").iter().filter(|page| page.starts_with("cnm")) {
+        for page in host.list_directory("/usr/share/man/man1").iter().filter(|page| page.starts_with("cnm")) {
             let shown =
                 host.try_run(&format!("env LC_ALL=C.UTF-8 man --warnings --local-file /usr/share/man/man1/{page}"));
             assert!(shown.expect_success().contains("SYNOPSIS"), "{page}: {}", shown.text());

@@ -5,7 +5,7 @@ use std::env::consts::ARCH;
 use std::fs;
 
 use cnm_runtime_tests::{Machine, Systemd};
-use cnm_tests::{Host, Lan, Root, Snapshot, eventually, target_folder};
+use cnm_tests::{Host, Lan, Root, Snapshot, eventually, target_directory};
 use serde_json::{Value, json};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -17,7 +17,7 @@ pub(crate) fn architecture() -> &'static str {
 }
 
 pub(crate) fn read_release_file(name: &str) -> Vec<u8> {
-    let path = target_folder().join("dist").join(name);
+    let path = target_directory().join("dist").join(name);
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}; create it with: make dist", path.display()))
 }
 
@@ -158,9 +158,9 @@ fn the_archive_of_the_plugins_works_in_opt_cni_bin() {
     host.run("mkdir -p /opt/cni/bin");
     let before = State::of(&host);
     host.run(&format!("tar -C /opt/cni/bin -xf /root/{archive}"));
-    let names = host.list_folder("/opt/cni/bin");
+    let names = host.list_directory("/opt/cni/bin");
     let missing: Vec<String> =
-        host.list_folder("/usr/lib/cni").into_iter().filter(|name| !names.contains(name)).collect();
+        host.list_directory("/usr/lib/cni").into_iter().filter(|name| !names.contains(name)).collect();
     assert_eq!(missing, [""; 0], "it has all reference plugins");
 
     let conf = json!({"cniVersion": "1.1.0", "name": "web", "type": "ptp", "ipam": {"type": "host-local",
@@ -202,7 +202,7 @@ fn a_second_build_has_the_same_checksums() {
         TZ=Asia/Tokyo "$2/scripts/dist" all "$2/dist" $binaries >&2
         cat "$2/dist/SHA256SUMS""#;
     let copy = tempfile::tempdir().expect("a temporary directory");
-    let (copy_path, target) = (copy.path().display().to_string(), target_folder().display().to_string());
+    let (copy_path, target) = (copy.path().display().to_string(), target_directory().display().to_string());
     #[expect(clippy::disallowed_methods, reason = "it needs the environment of the build, and no namespaces")]
     let built = std::process::Command::new("sh")
         .args(["-ec", SCRIPT, "sh", CHECKOUT, &copy_path, &target, architecture()])

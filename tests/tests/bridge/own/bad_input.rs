@@ -140,7 +140,7 @@ fn container_ids_and_network_names_are_checked() {
         let conf = nat_network().with("name", name);
         host.add(&conf, &one).fails_with(7, &["network name"]);
     }
-    assert_eq!(host.list_folder("/var/lib/cni"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/var/lib/cni"), Vec::<String>::new());
     host.prepare_network(&nat_network());
     let before = host.snapshot();
     host.call("ADD", &nat_network(), &one)

@@ -100,7 +100,7 @@ fn add_fails_if_the_bridge_has_the_gateway_of_another_network() {
         state.without(&["file /var/lib/cni/networks/other", "file /var/lib/cni/networks/.other"])
     };
     cnm_tests::eventually("nothing else is left", || rest(before.clone()).compare(&rest(host.snapshot())));
-    assert!(!host.list_folder("/var/lib/cni/networks/other").contains(&"10.9.9.2".to_owned()));
+    assert!(!host.list_directory("/var/lib/cni/networks/other").contains(&"10.9.9.2".to_owned()));
 }
 
 #[test]
@@ -108,5 +108,5 @@ fn the_error_names_a_missing_ipam_plugin() {
     let host = Host::new();
     let one = host.sandbox("one");
     let conf = Conf::bridge("web").with("ipam", serde_json::json!({ "type": "no-such-ipam", "subnet": V4 }));
-    host.add(&conf, &one).fails().assert_contains(&["no-such-ipam", host.plugins().folder()]);
+    host.add(&conf, &one).fails().assert_contains(&["no-such-ipam", host.plugins().directory()]);
 }

@@ -20,7 +20,7 @@ fn our_plugin_deletes_containers_of_the_reference_plugin() {
         host.del(&conf, &one).succeeds_silently();
         assert!(!one.has_link("eth0") && !host.has_link(&result.host_link()));
         assert_no_firewall_rules(&host);
-        let left = host.list_folder("/var/lib/cni/networks/web");
+        let left = host.list_directory("/var/lib/cni/networks/web");
         assert!(!left.iter().any(|name| name.starts_with("10.") || name.starts_with("fd00")), "{left:?}");
     }
 }

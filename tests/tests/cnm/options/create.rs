@@ -177,7 +177,7 @@ pub(super) fn any_ipam_driver() {
 
     host.cnm("network create --subnet 10.7.0.0/24 --ipam-opt dataDir=/run/leases n");
     host.cnm("connect n one");
-    assert!(host.list_folder("/run/leases/n").contains(&"10.7.0.2".to_owned()));
+    assert!(host.list_directory("/run/leases/n").contains(&"10.7.0.2".to_owned()));
     for (options, error) in [
         ("--ipam-driver static --subnet 10.8.0.0/24", "use --ipam-opt KEY=VALUE instead of --subnet"),
         ("--ipam-driver none --ipam-opt dataDir=/run/x", "containers of this network have no addresses"),

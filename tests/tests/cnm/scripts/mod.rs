@@ -89,7 +89,7 @@ fn run_commands(host: &Host) -> Vec<Value> {
 
 /// Runs a line of `commands.txt`. Returns it with its exit status, and what counts of its output.
 fn run(host: &Host, line: &str) -> Value {
-    let plugins = format!("CNI_PATH={}", host.plugins().folder());
+    let plugins = format!("CNI_PATH={}", host.plugins().directory());
     let script = line.trim_start_matches(['?', '+']);
     let arguments =
         ["PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", &plugins, "timeout", "100", "sh", "-c", script];

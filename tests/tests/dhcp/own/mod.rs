@@ -122,7 +122,7 @@ fn gc_and_del_release_the_leases_of_deleted_containers() {
     eventually("the process does not end without leases", || {
         if daemons(&site.host).is_empty() { Ok(()) } else { Err(String::new()) }
     });
-    assert_eq!(site.host.list_folder("/run/cni"), ["dhcp.sock.leases", "dhcp.sock.lock"]);
+    assert_eq!(site.host.list_directory("/run/cni"), ["dhcp.sock.leases", "dhcp.sock.lock"]);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn add_fails_without_a_server() {
     let program = host.plugins().program("dhcp");
     let _daemon = host.start(program.to_str().expect("a path"), &["daemon", "-resendtimeout", "2s"]);
     eventually("the daemon does not listen", || {
-        if host.list_folder("/run/cni").contains(&"dhcp.sock".to_owned()) { Ok(()) } else { Err(String::new()) }
+        if host.list_directory("/run/cni").contains(&"dhcp.sock".to_owned()) { Ok(()) } else { Err(String::new()) }
     });
     let one = host.sandbox("one");
     host.add(&network(), &one).fails_with(999, &["no DHCP server has answered on eth0 for 2 seconds"]);
@@ -180,7 +180,7 @@ fn the_daemon_of_the_reference_plugin_must_be_stopped() {
     site.host.run("mkdir -p /run/cni");
     let _daemon = site.host.start(program.to_str().expect("a path"), &["daemon"]);
     eventually("the daemon does not listen", || {
-        if site.host.list_folder("/run/cni").contains(&"dhcp.sock".to_owned()) { Ok(()) } else { Err(String::new()) }
+        if site.host.list_directory("/run/cni").contains(&"dhcp.sock".to_owned()) { Ok(()) } else { Err(String::new()) }
     });
     let one = site.host.sandbox("one");
     site.host

@@ -38,7 +38,7 @@ impl Scripted {
 
     /// The command line of `cnm` with these arguments.
     pub(super) fn cnm_line(&self, arguments: &str) -> String {
-        let directory = self.host.plugins().folder();
+        let directory = self.host.plugins().directory();
         format!("env NETCONFPATH={NETWORKS} CNI_PATH={directory} {directory}/cnm {arguments}")
     }
 
@@ -50,7 +50,7 @@ impl Scripted {
     /// Starts the daemon. `wrapper` is a command that executes it, like `env`.
     pub(super) fn start_daemon(&self, wrapper: &str, arguments: &str) -> Running {
         self.host.run("rm -f /run/cni/dhcp.sock");
-        let command = format!("exec {wrapper} {}/dhcp daemon {arguments}", self.host.plugins().folder());
+        let command = format!("exec {wrapper} {}/dhcp daemon {arguments}", self.host.plugins().directory());
         let daemon = self.host.start("sh", &["-c", &command]);
         eventually("the daemon listens", || {
             let sockets = self.host.run("ss -xlH");
@@ -61,7 +61,7 @@ impl Scripted {
 
     /// The path of the only lease file.
     pub(super) fn lease_file(&self) -> String {
-        let mut names = self.host.list_folder(LEASES);
+        let mut names = self.host.list_directory(LEASES);
         names.retain(|name| !name.ends_with(".new"));
         assert_eq!(names.len(), 1, "{names:?}");
         format!("{LEASES}/{}", names[0])

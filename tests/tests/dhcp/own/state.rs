@@ -94,7 +94,7 @@ fn leases_are_renewed_and_released_on_a_full_disk() {
     site.host.try_run(&format!("touch {}", names.join(" ")));
     site.host.del(&third, &three).succeeds_silently();
     assert!(daemons(&site.host).is_empty() && !three.has_link("eth0"));
-    assert!(site.host.list_folder(LEASES).iter().all(|name| name.ends_with(".new")));
+    assert!(site.host.list_directory(LEASES).iter().all(|name| name.ends_with(".new")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use cnm_tests::Host;
 use serde_json::json;
 
-use super::{FOLDER, Network, RESOLVER};
+use super::{DIRECTORY, Network, RESOLVER};
 
 #[test]
 fn names_that_dns_cannot_have_are_left_out_with_a_warning() {
@@ -23,7 +23,7 @@ fn names_that_dns_cannot_have_are_left_out_with_a_warning() {
     for name in ["db", "api.example.com"] {
         sandbox.assert_resolves(RESOLVER, name, &addresses);
     }
-    let file = host.read_file(&format!("{FOLDER}/web")).expect("the names");
+    let file = host.read_file(&format!("{DIRECTORY}/web")).expect("the names");
     assert!(file.lines().count() == 2 && !file.contains("bank"), "{file}");
     host.check(&conf.prev_result(&result), &sandbox).succeeds_silently();
 }

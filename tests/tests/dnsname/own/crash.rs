@@ -45,7 +45,7 @@ fn del_cleans_up_after_a_killed_del(part: usize) {
 fn names_are_complete_after_a_killed_add_and_another_add(part: usize) {
     let add_again = |test: &KillTest| {
         test.add();
-        let address = test.host().list_folder("/var/lib/cni/networks/web");
+        let address = test.host().list_directory("/var/lib/cni/networks/web");
         let address = address.iter().filter_map(|name| name.parse().ok()).collect::<Vec<_>>();
         test.sandbox().assert_resolves(RESOLVER, "one", &address);
         assert_eq!(servers(test.host()).len(), 1);

@@ -2,7 +2,7 @@
 
 use cnm_tests::Host;
 
-use super::{FOLDER, Network, RESOLVER, servers};
+use super::{DIRECTORY, Network, RESOLVER, servers};
 
 #[test]
 fn del_works_after_the_netns_was_deleted_and_can_be_repeated() {
@@ -32,10 +32,10 @@ fn gc_writes_nothing_without_a_reason_and_finishes_a_killed_del() {
     const SANDBOXES: &str = "/run/cnm-dns/sandboxes";
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &[]);
-    let file_of_one = format!("{SANDBOXES}/{}", host.list_folder(SANDBOXES)[0]);
+    let file_of_one = format!("{SANDBOXES}/{}", host.list_directory(SANDBOXES)[0]);
     let two = web.attach(&host, "two", &[]);
     let valid = web.dns.clone().valid_attachments(&[("one", "eth0"), ("two", "eth0")]);
-    let version = || host.run(&format!("stat --format=%i,%y {FOLDER}/web"));
+    let version = || host.run(&format!("stat --format=%i,%y {DIRECTORY}/web"));
     let before = version();
     for _ in 0..10 {
         host.gc(&valid).succeeds_silently();
@@ -58,6 +58,6 @@ fn gc_removes_the_names_of_other_containers() {
     one.sandbox.assert_resolves(RESOLVER, "two.dns.podman", &[]);
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     host.gc(&web.dns).succeeds_silently();
-    assert_eq!(host.list_folder(FOLDER), [""; 0]);
+    assert_eq!(host.list_directory(DIRECTORY), [""; 0]);
     assert_eq!(servers(&host), [0; 0]);
 }

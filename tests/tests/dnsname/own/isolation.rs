@@ -76,7 +76,7 @@ fn a_namespace_with_the_inode_and_the_path_of_a_deleted_one_inherits_nothing() {
         let (front, mut vault) = (Network::new("front", 1), Network::new("vault", 2));
         vault.bridge = vault.bridge.with("internal", true);
         let dead = front.attach(&host, "app", &[]);
-        let file = format!("/run/cnm-dns/sandboxes/{}", host.list_folder("/run/cnm-dns/sandboxes")[0]);
+        let file = format!("/run/cnm-dns/sandboxes/{}", host.list_directory("/run/cnm-dns/sandboxes")[0]);
         let (text, inode) = (host.read_file(&file).expect("the file"), dead.sandbox.id().1);
         let db = front.attach(&host, "db", &[]);
 

@@ -19,7 +19,7 @@ use cnm_tests::{AddResult, Call, Conf, Host, Outcome, Sandbox};
 use serde_json::json;
 
 /// The directory with the names.
-const FOLDER: &str = "/run/cnm-dns/networks";
+const DIRECTORY: &str = "/run/cnm-dns/networks";
 
 /// A bridge network on which containers find each other by name.
 struct Network {

@@ -65,7 +65,7 @@ fn a_long_answer_is_complete_by_tcp() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &["app"]);
     let lines = (1..=200).map(|number| format!("@192.0.2.2/c{number} 10.1.2.{number}  app\n")).collect::<String>();
-    let file = format!("{}/web", super::FOLDER);
+    let file = format!("{}/web", super::DIRECTORY);
     host.write_file(&file, host.read_file(&file).expect("the names") + &lines);
     let by_udp = one.sandbox.resolve_in_order(RESOLVER, "app").expect("an answer");
     assert!(by_udp.len() > 10 && by_udp.len() < 200, "{}", by_udp.len());

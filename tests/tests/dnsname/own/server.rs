@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use cnm_tests::{Conf, Host, eventually};
 
-use super::{Container, FOLDER, Network, RESOLVER, servers};
+use super::{Container, DIRECTORY, Network, RESOLVER, servers};
 
 /// Kills all resolvers and waits until they have ended.
 pub(super) fn kill_servers(host: &Host) {
@@ -78,8 +78,8 @@ fn check_reports_a_deleted_rule_and_missing_names() {
     web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
     web.check(&host, &one).succeeds_silently();
     one.sandbox.assert_resolves(RESOLVER, "db", &one.addresses());
-    host.run(&format!("sed -i s/db/other/ {FOLDER}/web"));
-    web.check(&host, &one).fails_with(100, &["one, db", FOLDER]);
+    host.run(&format!("sed -i s/db/other/ {DIRECTORY}/web"));
+    web.check(&host, &one).fails_with(100, &["one, db", DIRECTORY]);
     web.detach(&host, &one);
 }
 
@@ -101,7 +101,7 @@ fn many_containers_can_be_connected_and_disconnected_at_the_same_time() {
         }
     });
     assert_no_server(&host);
-    assert_eq!(host.list_folder(FOLDER), [""; 0]);
+    assert_eq!(host.list_directory(DIRECTORY), [""; 0]);
 }
 
 #[test]

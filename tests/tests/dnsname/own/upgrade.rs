@@ -5,21 +5,21 @@ use serde_json::json;
 
 use super::{Network, RESOLVER, servers};
 
-const FOLDER: &str = "/run/cnm-dns/networks";
+const DIRECTORY: &str = "/run/cnm-dns/networks";
 
 /// Starts aardvark-dns as the older version did, with the names of a container that has none of our sockets.
 fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Container {
     let one = web.attach(host, name, &[]);
-    let names = host.read_file(&format!("{FOLDER}/web")).expect("the names");
-    for file in host.list_folder("/run/cnm-dns/sandboxes") {
+    let names = host.read_file(&format!("{DIRECTORY}/web")).expect("the names");
+    for file in host.list_directory("/run/cnm-dns/sandboxes") {
         host.run(&format!("rm /run/cnm-dns/sandboxes/{file}"));
     }
     one.sandbox.run("nft flush ruleset");
     super::server::kill_servers(host);
     host.run("nft delete table inet cnm-gateway-dns");
-    host.write_file(&format!("{FOLDER}/web"), names);
+    host.write_file(&format!("{DIRECTORY}/web"), names);
     host.write_file("/run/cnm-dns/server.lock", "");
-    host.run(&format!("/usr/lib/podman/aardvark-dns --config {FOLDER} --port 53 run"));
+    host.run(&format!("/usr/lib/podman/aardvark-dns --config {DIRECTORY} --port 53 run"));
     // Until it answers, SIGHUP would end it.
     one.sandbox.assert_resolves(web.servers[0], name, &one.addresses());
     one
@@ -52,7 +52,7 @@ fn repair_rewrites_the_sandbox_file_of_22bfaad_and_keeps_the_sockets() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &[]);
     super::server::kill_servers(&host);
-    for file in host.list_folder("/run/cnm-dns/sandboxes") {
+    for file in host.list_directory("/run/cnm-dns/sandboxes") {
         host.run(&format!("sed -i /^cookie/d /run/cnm-dns/sandboxes/{file}"));
     }
     let two = web.attach(&host, "two", &[]);
@@ -71,7 +71,7 @@ fn the_last_old_container_ends_the_older_server() {
         0 => Ok(()),
         count => Err(format!("{count} processes")),
     });
-    assert_eq!(host.list_folder(FOLDER), [""; 0]);
+    assert_eq!(host.list_directory(DIRECTORY), [""; 0]);
 }
 
 #[test]
@@ -136,5 +136,5 @@ fn del_removes_the_names_of_podmans_own_plugin() {
     old.assert_resolves(web.servers[0], "db", &[]);
     host.run(&format!("sed -i s/10.1.1.3/10.1.1.2/ {PODMAN}/addnhosts"));
     host.call("DEL", &web.dns.clone().prev_result(&attached), &old).run().succeeds_silently();
-    assert_eq!((count_dnsmasq(&host), host.list_folder(PODMAN)), (0, Vec::new()));
+    assert_eq!((count_dnsmasq(&host), host.list_directory(PODMAN)), (0, Vec::new()));
 }

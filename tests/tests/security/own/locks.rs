@@ -50,7 +50,7 @@ fn add_fails_and_names_the_process_that_holds_the_lock() {
 
 /// For example, if the plugins run in a container.
 #[test]
-fn a_read_only_run_folder_is_a_warning() {
+fn a_read_only_run_directory_is_a_warning() {
     let host = Host::new();
     let web = Conf::bridge("web").subnet("10.1.2.0/24").with_nat();
     let one = host.sandbox("one");

@@ -4,7 +4,7 @@ use cnm_tests::Host;
 use serde_json::json;
 
 use super::NEWEST;
-use crate::{FOLDER, network, tuning};
+use crate::{DIRECTORY, network, tuning};
 
 #[test]
 fn gc_deletes_the_saved_values_of_its_network() {
@@ -16,8 +16,8 @@ fn gc_deletes_the_saved_values_of_its_network() {
         host.add_chained(&conf, sandbox, &attached).succeeds();
     }
     // GC cannot know to which network a file of the reference plugin belongs.
-    host.write_file(&format!("{FOLDER}/reference_eth0.json"), "{\n \"mtu\": 1500\n}");
-    let names = || host.list_folder(FOLDER);
+    host.write_file(&format!("{DIRECTORY}/reference_eth0.json"), "{\n \"mtu\": 1500\n}");
+    let names = || host.list_directory(DIRECTORY);
     host.gc(&conf.clone().with("name", "other")).succeeds_silently();
     assert_eq!(names().len(), 4);
     host.gc(&conf.clone().valid_attachments(&[("s0", "eth0"), ("s1", "eth0"), ("s2", "eth1")])).succeeds_silently();

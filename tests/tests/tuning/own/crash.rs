@@ -4,7 +4,7 @@
 use cnm_tests::{Host, KillTest, tests_in_parts};
 
 use super::NEWEST;
-use crate::{FOLDER, network, tuning};
+use crate::{DIRECTORY, network, tuning};
 
 tests_in_parts!(
     del_restores_after_a_killed_add,
@@ -27,7 +27,7 @@ fn kill_test() -> KillTest {
 fn assert_file_deleted(part: usize, clean_up: impl Fn(&KillTest)) {
     let no_file = |test: &KillTest| {
         // `-A` lists temporary files, too: their names begin with a dot.
-        let left = test.host().run(&format!("ls -A {FOLDER}"));
+        let left = test.host().run(&format!("ls -A {DIRECTORY}"));
         if left.is_empty() { Ok(()) } else { Err(left) }
     };
     kill_test().kill(part, |_| {}, |test| test.call("ADD"), clean_up, no_file);

@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Host, Plugins};
 use serde_json::{Value, json};
 
-use crate::{FOLDER, network, tuning};
+use crate::{DIRECTORY, network, tuning};
 
 /// Runs ADD and DEL on a new host. Returns result, saved values and interface, with the random MAC address replaced.
 fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
@@ -16,7 +16,7 @@ fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
     }
     let result: Value = serde_json::from_str(&outcome.stdout).expect("a result");
     let link = one.link("eth0");
-    let saved: Option<Value> = host.read_file(&format!("{FOLDER}/one_eth0.json")).map(|text| {
+    let saved: Option<Value> = host.read_file(&format!("{DIRECTORY}/one_eth0.json")).map(|text| {
         let mut saved: Value = serde_json::from_str(&text).expect("JSON");
         // Only our plugin writes this key.
         saved.as_object_mut().expect("an object").remove("cnm");
@@ -33,7 +33,7 @@ fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
     host.call("DEL", conf, &one).with_plugins(plugins).run().succeeds_silently();
     let link = one.link("eth0");
     all.push(format!("{} {} {}", link.mac, link.mtu, link.json["flags"]));
-    all.push(format!("{:?}", host.list_folder(FOLDER)));
+    all.push(format!("{:?}", host.list_directory(DIRECTORY)));
     all.into_iter().map(|text| text.replace(&random, "<random>")).collect()
 }
 

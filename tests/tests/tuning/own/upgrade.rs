@@ -2,7 +2,7 @@
 
 use cnm_tests::{Host, Plugins};
 
-use crate::{FOLDER, network, tuning};
+use crate::{DIRECTORY, network, tuning};
 
 #[test]
 fn each_plugin_checks_and_restores_the_changes_of_the_other() {
@@ -17,13 +17,13 @@ fn each_plugin_checks_and_restores_the_changes_of_the_other() {
             .with("allmulti", true)
             .with("sysctl", serde_json::json!({ "net.core.somaxconn": "517" }));
         let result = host.call("ADD", &conf.clone().prev_result(&attached), &one).with_plugins(first).run().result();
-        assert_eq!(host.list_folder(FOLDER), ["one_eth0.json"]);
+        assert_eq!(host.list_directory(DIRECTORY), ["one_eth0.json"]);
         let conf = conf.prev_result(&result);
         host.call("CHECK", &conf, &one).with_plugins(second).run().succeeds_silently();
         host.call("DEL", &conf, &one).with_plugins(second).run().succeeds_silently();
         let link = one.link("eth0");
         assert_eq!((link.mac, link.mtu, link.promiscuous), (original.mac, 1500, false));
-        assert_eq!(host.list_folder(FOLDER), Vec::<String>::new());
+        assert_eq!(host.list_directory(DIRECTORY), Vec::<String>::new());
     }
 }
 

@@ -71,10 +71,10 @@ fn a_created_network_has_its_subnet_and_is_deleted_with_its_bridge() {
     // Forwarding stays enabled. Empty firewall tables and directories stay.
     let kept = ["host sysctl", "host firewall", "host iptables", "file /var/lib/cni", "file /run/cnm-dns/"];
     assert_eq!(before.without(&kept).compare(&podman.snapshot().without(&kept)), Ok(()));
-    for folder in ["results", "networks/web"] {
-        let left = podman.list_folder(&format!("/var/lib/cni/{folder}"));
+    for directory in ["results", "networks/web"] {
+        let left = podman.list_directory(&format!("/var/lib/cni/{directory}"));
         let left: Vec<_> = left.iter().filter(|name| !name.starts_with("last_reserved") && *name != "lock").collect();
-        assert!(left.is_empty(), "{folder}: {left:?}");
+        assert!(left.is_empty(), "{directory}: {left:?}");
     }
 }
 

@@ -54,7 +54,7 @@ fn follow_on_new_hosts(texts: &[&str]) {
     let mut hosts = [first, Member::in_lan(&lan, 2)];
     let state = |host: &Member| {
         let links: Vec<_> = host.links().into_iter().map(|link| link.name).collect();
-        (links, host.list_folder("/run/netns"), host.list_folder("/etc/cni/net.d"))
+        (links, host.list_directory("/run/netns"), host.list_directory("/etc/cni/net.d"))
     };
     let before = hosts.each_ref().map(state);
 

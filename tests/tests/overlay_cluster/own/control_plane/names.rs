@@ -63,7 +63,7 @@ fn a_container_is_found_by_name_and_alias_until_it_is_deleted() {
     hosts.detach(1, one);
     hosts.detach(3, three);
     eventually("the names on other hosts are removed with the network", || {
-        let left = hosts.fabric.host(1).list_folder("/run/cnm-dns/hosts");
+        let left = hosts.fabric.host(1).list_directory("/run/cnm-dns/hosts");
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
 }

@@ -56,10 +56,10 @@ fn assert_nothing_left(podman: &Podman, ids: &[String]) {
     for trace in ids.iter().map(String::as_str).chain(["CNI-DN-", "veth"]) {
         assert_eq!(rules.mentions(trace), Vec::<String>::new(), "{trace}");
     }
-    for network in podman.list_folder("/var/lib/cni/networks") {
+    for network in podman.list_directory("/var/lib/cni/networks") {
         assert_eq!(podman.reserved_addresses(&network), Vec::<String>::new(), "addresses of {network}");
     }
-    assert_eq!(podman.list_folder("/var/lib/cni/results"), Vec::<String>::new());
+    assert_eq!(podman.list_directory("/var/lib/cni/results"), Vec::<String>::new());
     let links: Vec<String> = podman.links().into_iter().map(|link| link.name).collect();
     assert!(links.iter().all(|link| !link.starts_with("veth")), "{links:?}");
 }
@@ -113,7 +113,8 @@ fn podman_and_cnm_use_the_same_networks() {
     let podman = Podman::new();
     let outside = podman.outside();
     let networks = podman.file("net.d");
-    let cnm = |line: &str| podman.try_cnm(&[("NETCONFPATH", &networks), ("CNI_PATH", podman.plugins().folder())], line);
+    let cnm =
+        |line: &str| podman.try_cnm(&[("NETCONFPATH", &networks), ("CNI_PATH", podman.plugins().directory())], line);
     let succeed = |line: &str| cnm(line).expect_success();
     assert_eq!(succeed("network create --label team=shop --subnet 10.89.31.0/24 red").len(), 65, "an id");
     succeed("network create --ipv6 blue");
@@ -151,7 +152,7 @@ fn cnm_repairs_connections_of_podman() {
         podman.use_plugins(podman.plugins());
         let servers = containers.each_ref().map(|container| container.echo_on(80));
         let networks = podman.file("net.d");
-        let variables = [("NETCONFPATH", networks.as_str()), ("CNI_PATH", podman.plugins().folder())];
+        let variables = [("NETCONFPATH", networks.as_str()), ("CNI_PATH", podman.plugins().directory())];
         let repair = || podman.try_cnm(&variables, "repair").expect_success();
         assert_eq!(repair(), "2 connections are intact\n");
         for command in ["nft flush ruleset", "ip link delete cni-podman0"] {

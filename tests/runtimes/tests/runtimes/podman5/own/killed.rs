@@ -19,8 +19,8 @@ fn nothing_is_left_of_a_killed_setup() {
     let (podman, _outside, before) = with_bridge("--subnet 10.89.60.0/24");
     // The plugin after `bridge` kills the driver.
     let plugins = podman.path("plugins");
-    fs::create_dir(&plugins).expect("a new folder");
-    for entry in fs::read_dir(podman.plugins().folder()).expect("the plugins").flatten() {
+    fs::create_dir(&plugins).expect("a new directory");
+    for entry in fs::read_dir(podman.plugins().directory()).expect("the plugins").flatten() {
         symlink(entry.path(), plugins.join(entry.file_name())).expect("a new link");
     }
     let portmap = plugins.join("portmap");
