@@ -84,7 +84,11 @@ fn run_commands(host: &Host) -> Vec<Value> {
     });
 
     let lines = include_str!("commands.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|line| run(host, line)).collect()
+    let mut outputs: Vec<Value> = lines.map(|line| run(host, line)).collect();
+    for version in outputs.iter_mut().filter_map(|output| output.pointer_mut("/stdout/version")) {
+        *version = "VERSION".into();
+    }
+    outputs
 }
 
 /// Runs a line of `commands.txt`. Returns it with its exit status, and what counts of its output.
