@@ -92,7 +92,7 @@ cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the she
 
 ##@ Test
 
-quick: ## run the tests that need no root and no package
+quick: ## run the tests that need no root and no package, within a minute
 	scripts/test quick $(LOCKED)
 
 test: ## run all tests except the slow ones, with the development build (root); installs missing Debian packages

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_other_hosts_are_right_after_each_of_many_changes() {
+    fn as_root_names_of_other_hosts_are_right_after_each_of_many_changes() {
         with_network(|directory, networks| {
             for number in 10..40 {
                 directory.set_remote("web", &[db(2, number)], |_| false).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_files_and_directories_take_their_names_with_them() {
+    fn as_root_deleted_files_and_directories_take_their_names_with_them() {
         with_network(|directory, networks| {
             directory.set_remote("web", &[db(2, 7), db(3, 7)], |_| false).unwrap();
             assert_db_has(networks, &[7, 7]);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_does_not_read_the_files_of_other_hosts() {
+    fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
         with_network(|directory, networks| {
             directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
             let file = fs::File::options().write(true).open(directory.hosts_of("web").join("192.0.2.2")).unwrap();

@@ -33,7 +33,7 @@ mod tests {
     use crate::wire::{Element, Key, Nft, Step};
 
     #[test]
-    fn only_changes_of_the_published_ports_are_of_concern() {
+    fn as_root_only_changes_of_the_published_ports_are_of_concern() {
         run_in_new_netns(|| {
             let (mut nft, _) = Nft::open(&[]).unwrap();
             let mut events = Netlink::open(netlink::NETFILTER).unwrap();

@@ -178,7 +178,7 @@ mod tests {
     use crate::testing::run_in_new_netns;
 
     #[test]
-    fn connections_are_found_by_port_and_deleted() {
+    fn as_root_connections_are_found_by_port_and_deleted() {
         run_in_new_netns(|| {
             let run = |program: &str, arguments: &[&str]| {
                 #[expect(clippy::disallowed_methods, reason = "ip and nft prepare the namespace")]

@@ -35,7 +35,7 @@ fn all_intents() -> Vec<Intent> {
 
 /// A transaction without effect would still cost milliseconds, and make the plans of concurrent calls outdated.
 #[test]
-fn a_second_add_changes_nothing_in_nf_tables() {
+fn as_root_a_second_add_changes_nothing_in_nf_tables() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
         let owner = Owner::new("web", "c0ffee", "eth0");
@@ -55,7 +55,7 @@ fn a_second_add_changes_nothing_in_nf_tables() {
 
 /// `overlay-agent` sets the hosts again and again.
 #[test]
-fn the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
+fn as_root_the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
         let dynamic = Intent::Vxlan {
@@ -75,7 +75,7 @@ fn the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
 }
 
 #[test]
-fn only_an_unsupported_operation_is_explained_by_missing_labels() {
+fn as_root_only_an_unsupported_operation_is_explained_by_missing_labels() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
         let nft = firewall.required_nft().unwrap();
@@ -92,7 +92,7 @@ fn only_an_unsupported_operation_is_explained_by_missing_labels() {
 
 /// A transaction must fit into the socket's buffer, whose size the host decides.
 #[test]
-fn many_ports_are_published_and_deleted_by_several_transactions() {
+fn as_root_many_ports_are_published_and_deleted_by_several_transactions() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
         let owner = Owner::new("web", "c0ffee", "eth0");

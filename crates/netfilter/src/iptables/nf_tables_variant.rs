@@ -281,7 +281,7 @@ mod tests {
 
     /// Otherwise a rule for all ports but one would count as one for this port.
     #[test]
-    fn negated_matches_of_iptables_are_read_as_unknown() {
+    fn as_root_negated_matches_of_iptables_are_read_as_unknown() {
         const RULES: [(&str, bool); 8] = [
             ("-p tcp -m tcp --dport 80", true),
             ("-p tcp -m tcp ! --dport 80", false),
@@ -311,7 +311,7 @@ mod tests {
 
     /// Old versions load the protocol from the header, and new ones compare the port without an extension.
     #[test]
-    fn rules_of_other_versions_of_iptables_are_read() {
+    fn as_root_rules_of_other_versions_of_iptables_are_read() {
         run_in_new_netns(|| {
             let (table, chain) = (nft_table(Family::V4, "filter"), "FORWARD".to_owned());
             let protocol = Selector::Payload { base: 1, offset: 9, length: 1 };

@@ -24,7 +24,7 @@ fn delete(chain: &str) -> Step {
 }
 
 #[test]
-fn an_error_names_the_first_step_that_was_refused() {
+fn as_root_an_error_names_the_first_step_that_was_refused() {
     with_table(|nft| {
         let error = nft.commit(&[create("a"), delete("b"), delete("c"), delete("d")]).unwrap_err();
         assert_eq!((error.what.as_str(), error.errno), ("delete chain b of table inet t", ENOENT));
@@ -33,7 +33,7 @@ fn an_error_names_the_first_step_that_was_refused() {
 }
 
 #[test]
-fn a_change_is_planned_again_only_after_errors_that_races_cause() {
+fn as_root_a_change_is_planned_again_only_after_errors_that_races_cause() {
     with_table(|nft| {
         let mut plans_until_error = |step: Step| {
             let mut plans = 0;
@@ -50,7 +50,7 @@ fn a_change_is_planned_again_only_after_errors_that_races_cause() {
 }
 
 #[test]
-fn a_change_succeeds_although_other_programs_keep_changing_something() {
+fn as_root_a_change_succeeds_although_other_programs_keep_changing_something() {
     with_table(|nft| {
         let before = nft.generation().unwrap();
         let mut plans = 0;
@@ -68,7 +68,7 @@ fn a_change_succeeds_although_other_programs_keep_changing_something() {
 }
 
 #[test]
-fn an_error_names_the_question_that_was_refused() {
+fn as_root_an_error_names_the_question_that_was_refused() {
     static SET: Set =
         Set { table: TABLE, name: "s", key: &[DataType::Ifname], value: Value::None, intervals: false, anonymous: 0 };
     with_table(|nft| {
