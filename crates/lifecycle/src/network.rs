@@ -30,7 +30,7 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     let mut failures = Failures::default();
     failures.add(delete_shared(lock.kernel(), name, network));
     drop(lock);
-    failures.add(kernel.firewall().remove_from_zones());
+    failures.add(kernel.firewall().remove_from_zones(name));
     failures.into_result()
 }
 

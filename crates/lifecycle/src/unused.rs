@@ -51,7 +51,7 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let links = delete_under_lock(lock.kernel(), network)?;
     drop(lock);
-    kernel.firewall().remove_from_zones()?;
+    kernel.firewall().remove_from_zones(network)?;
     Ok(links)
 }
 

@@ -277,12 +277,12 @@ pub trait Firewall {
     /// What could not be deleted, after everything was tried.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
 
-    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes unused subnets from their zone of
-    /// firewalld. The caller does not hold the host lock.
+    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes the network's subnets from their zone
+    /// of firewalld. The caller does not hold the host lock.
     ///
     /// # Errors
     /// What could not be removed, after everything was tried.
-    fn remove_from_zones(&mut self) -> Result<(), KernelError> {
+    fn remove_from_zones(&mut self, _network: &str) -> Result<(), KernelError> {
         Ok(())
     }
 

@@ -74,6 +74,7 @@ impl fmt::Display for Member {
 /// The members that an installation needs in a zone.
 #[derive(Debug)]
 pub(crate) struct ZoneMembers {
+    pub(crate) network: String,
     pub(crate) zone: String,
     /// The handle of firewalld's table.
     pub(crate) handle: u64,
@@ -95,10 +96,11 @@ pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Removes a member from a zone, or from any if `zone` is empty. It is no error if it is not in it.
+/// Removes a member from a zone, or from any if `zone` is empty. It is no error if it is not in it, or if the
+/// zone was deleted.
 pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     match member.call("remove", Some(zone)) {
-        Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT"]) => {
+        Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT", "INVALID_ZONE"]) => {
             Err(KernelError { what: format!("firewalld failed to remove {member} from its zone"), ..error })
         }
         Ok(_) | Err(_) => Ok(()),

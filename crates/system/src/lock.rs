@@ -128,25 +128,8 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
-    open_and_lock(NETWORK_LOCKS, zone_member_lock(name))
-}
-
-/// Like [`lock_zone_member`], but returns `None` at once if another process holds the lock.
-///
-/// # Errors
-/// If the file cannot be opened.
-pub fn try_lock_zone_member(name: &str) -> Result<Option<File>, KernelError> {
-    let file = open(NETWORK_LOCKS)?;
-    match zone_member_lock(name).try_take(&file) {
-        Ok(()) => Ok(Some(file)),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-        Err(error) => Err(KernelError::io(format!("lock {NETWORK_LOCKS}"), &error)),
-    }
-}
-
-fn zone_member_lock(name: &str) -> Lock {
     // No network has a space in its name.
-    Lock::Byte(byte_offset(network_group(&format!("zone {name}")).into()), LockMode::Exclusive)
+    lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.

@@ -92,7 +92,7 @@ impl HostFirewall {
                 ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let table = nft.ask(&[ASK_FIREWALLD])?.answers;
                 self.restore_in_other_tables(&required.accepts())?;
-                self.plan_zone(intents, &required.accepts(), table.first());
+                self.plan_zone(&owner.network, intents, &required.accepts(), table.first());
             }
         }
         Ok(())
@@ -150,7 +150,7 @@ impl HostFirewall {
         };
         let has_elements = answers.remove(0).exists();
         let programs = iptables::find(self.nft()?, &answers, &known)?;
-        self.delete_forwarding(has_elements, &programs, &known, &|one| *one == tag)
+        self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|one| *one == tag)
     }
 
     /// Deletes what belongs to endpoints of `network` that are not `valid` from every backend.
@@ -169,13 +169,14 @@ impl HostFirewall {
             None => (false, Vec::new()),
         };
         let programs = iptables::find(self.nft()?, &answers, &[])?;
-        self.delete_forwarding(has_elements, &programs, &[], &select)
+        self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 
     /// `has_elements` says whether our table has elements of the selected endpoints, `programs` which iptables may have
     /// rules.
     fn delete_forwarding(
         &mut self,
+        network: &str,
         has_elements: bool,
         programs: &[Program],
         known: &[&Forwarding],
@@ -186,12 +187,12 @@ impl HostFirewall {
             let _lock = lock_host(LockMode::Exclusive)?;
             errors.add(iptables::remove(self.nft()?, programs, known, select));
             if let Some(nft) = self.nft()?.filter(|_| has_elements) {
-                errors.add(ruleset::delete_users(nft, select, delete_accepts));
+                errors.add(ruleset::delete_users(nft, select, &delete_accepts(network)));
             }
         }
 
         if let Some(nft) = self.nft()?.filter(|_| has_elements) {
-            errors.add(zones::remove_leaving(nft, None));
+            errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
                 // These elements are deleted last, so the next call finds what could not be deleted.
                 errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
@@ -204,9 +205,12 @@ impl HostFirewall {
     }
 }
 
-/// Deletes the accept rules of subnets that no network uses from iptables. Returns the steps for nf_tables.
-pub(super) fn delete_accepts(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let mut steps = accept::delete(nft, accepts)?;
-    steps.extend(zones::plan_leaving(nft, accepts)?);
-    Ok(steps)
+/// The function that deletes unused accept rules from iptables for DEL or GC of a network. It returns the steps for
+/// nf_tables.
+pub(super) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+    move |nft, accepts| {
+        let mut steps = accept::delete(nft, accepts)?;
+        steps.extend(zones::plan_leaving(nft, network, accepts)?);
+        Ok(steps)
+    }
 }

@@ -150,7 +150,7 @@ impl HostFirewall {
         self.restore_in_other_tables(&accepts)?;
         accept::create_in_legacy(&accepts, admin, has_new_chains)?;
         if !accepts.is_empty() {
-            self.plan_zone(intents, &accepts, firewalld.as_ref());
+            self.plan_zone(&owner.network, intents, &accepts, firewalld.as_ref());
         }
         Ok(())
     }

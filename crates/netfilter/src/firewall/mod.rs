@@ -117,12 +117,12 @@ impl Firewall for HostFirewall {
         self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        ruleset::delete_users(nft, &is_own, accepting::delete_accepts)?;
+        ruleset::delete_users(nft, &is_own, &accepting::delete_accepts(network))?;
         vxlan_senders::delete(nft, network)
     }
 
-    fn remove_from_zones(&mut self) -> Result<(), KernelError> {
-        self.nft()?.map_or(Ok(()), |nft| zones::remove_leaving(nft, None))
+    fn remove_from_zones(&mut self, network: &str) -> Result<(), KernelError> {
+        self.nft()?.map_or(Ok(()), |nft| zones::remove_leaving(nft, network))
     }
 
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
@@ -135,8 +135,8 @@ impl Firewall for HostFirewall {
                 let mut nft = errors.take(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
                     errors.add(nft.once_per_generation("upgrade", upgrade::upgrade_all));
-                    errors.add(ruleset::remove_invalid(nft, network, &tags, accepting::delete_accepts));
-                    errors.add(zones::remove_leaving(nft, None));
+                    errors.add(ruleset::remove_invalid(nft, network, &tags, &accepting::delete_accepts(network)));
+                    errors.add(zones::remove_leaving(nft, network));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
                 errors.add(masquerade::remove_invalid(nft, network, &|id| containers.contains(id)));

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use model::{ForwardingBackend, Intent, KernelError, ingress_addresses};
-use system::lock::{lock_zone_member, try_lock_zone_member};
+use model::{ForwardingBackend, Intent, KernelError, OwnerTag, ingress_addresses};
+use system::lock::lock_zone_member;
 
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
@@ -22,12 +22,11 @@ use crate::wire::{Answer, Element, Nft, Question, Step};
 const ZONE: &str = "trusted";
 /// The comment of an element of [`ZONED`] is this and the zone. Those of 22bfaad have none.
 const ZONE_COMMENT: &str = "zone ";
-/// The comment of an element whose member must still be removed from its zone is this, the member and the zone.
+/// The comment of an element whose member must still be removed from its zone is this, the hash of the
+/// network that removes it, the member and the zone.
 const LEAVING_COMMENT: &str = "leaving ";
 /// The bit that such an element has in the handle of its key, so that ADD does not find it.
 const LEAVING_HANDLE: u32 = 1 << 31;
-/// How many members are locked at a time. Each lock is a file descriptor.
-const MAX_LOCKS: usize = 64;
 
 /// What firewalld has said about subnets. Each change of its zones is a change of its table.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
@@ -64,18 +63,29 @@ fn filters_bridged_packets() -> bool {
 
 impl HostFirewall {
     /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the answer to [`ASK_FIREWALLD`].
-    pub(super) fn plan_zone(&mut self, intents: &[Intent], accepts: &[ForwardAccept], table: Option<&Answer>) {
+    pub(super) fn plan_zone(
+        &mut self,
+        network: &str,
+        intents: &[Intent],
+        accepts: &[ForwardAccept],
+        table: Option<&Answer>,
+    ) {
         let (zone, is_demanded) = zone(intents);
         // Without a table, firewalld uses iptables.
         if let Some(handle) = table.and_then(Answer::table).or(is_demanded.then_some(0)) {
-            self.planned_members.push(ZoneMembers { zone: zone.to_owned(), handle, members: members(accepts) });
+            self.planned_members.push(ZoneMembers {
+                network: network.to_owned(),
+                zone: zone.to_owned(),
+                handle,
+                members: members(accepts),
+            });
         }
     }
 
     /// Adds the subnets of the last installation to their zone, if firewalld has not got them yet.
     pub(super) fn add_planned_members(&mut self) -> Result<(), KernelError> {
         let has_left_zone = self.has_left_zone;
-        for ZoneMembers { zone, handle, members } in std::mem::take(&mut self.planned_members) {
+        for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let element =
                 |member| Element { comment: format!("{ZONE_COMMENT}{zone}"), ..zoned_element(handle, member) };
@@ -83,8 +93,13 @@ impl HostFirewall {
             let answers = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
 
             for ((member, element), answer) in members.iter().zip(&elements).zip(answers) {
-                if has_left_zone || !answer.exists() {
-                    add_member(nft, &zone, member, element)?;
+                if answer.exists() && !has_left_zone {
+                    continue;
+                }
+                let _lock = lock_zone_member(&member.name())?;
+                // The previous holder of the lock may have added it.
+                if has_left_zone || !nft.ask(&[Question::Element(element)])?.answers[0].exists() {
+                    add_member(nft, &network, member, element)?;
                 }
             }
         }
@@ -120,29 +135,28 @@ impl HostFirewall {
     }
 }
 
-/// Adds a member to a zone, and its element to [`ZONED`].
-fn add_member(nft: &mut Nft, zone: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
-    let lock = lock_zone_member(&member.name())?;
+/// Adds a member to the zone that its element names, and the element to [`ZONED`]. The caller has the member's lock.
+fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
+    // A killed DEL may have left it in another zone, and firewalld would keep it there.
+    let zone = zone_of(element);
+    for other in leaving_zones(&elements_of(nft, member)?).into_iter().filter(|other| *other != zone) {
+        firewalld::remove(other, member)?;
+    }
     firewalld::add(zone, member)?;
 
     let mut is_needed = true;
     nft.transact(|nft| {
-        let generation = nft.generation()?;
-        let mut elements = nft.elements(&[&ZONED])?;
-        elements.retain(|other| is_of(other, member));
+        let (generation, mut elements) = (nft.generation()?, elements_of(nft, member)?);
         // During a REPAIR, a DEL can delete the accept rules while firewalld works.
         is_needed = members(&existing_accepts(nft)?).contains(member);
-        let new = if is_needed { element.clone() } else { leaving_element(element, member) };
+        let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
         let is_new = elements.iter().all(|other| other.key != new.key);
-        elements.retain(|other| is_needed && parse_leaving(other).is_some());
+        elements.retain(|other| is_needed && Leaving::parse(other).is_some());
         let steps = elements.into_iter().map(Step::DeleteElement).chain(is_new.then_some(Step::AddElement(new)));
         Ok((Some(generation), steps.collect()))
     })?;
-    drop(lock);
-
-    // A DEL leaves a locked member to the holder of the lock.
-    remove_leaving(nft, Some(member))
+    if is_needed { Ok(()) } else { remove_member(nft, member) }
 }
 
 /// Removes addresses from a zone of firewalld that the reference plugin may have added, but not those that another
@@ -150,8 +164,7 @@ fn add_member(nft: &mut Nft, zone: &str, member: &Member, element: &Element) -> 
 pub(super) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
     for address in addresses {
         let _lock = lock_zone_member(&address.name())?;
-        let elements = nft.as_mut().map_or(Ok(Vec::new()), |nft| nft.elements(&[&ZONED]))?;
-        if !elements.iter().any(|element| is_of(element, address)) {
+        if nft.as_mut().map_or(Ok(Vec::new()), |nft| elements_of(nft, address))?.is_empty() {
             firewalld::remove(zone, address)?;
         }
     }
@@ -163,23 +176,50 @@ fn is_of(element: &Element, member: &Member) -> bool {
     element.key[4..] == zoned_element(0, member).key[4..]
 }
 
-/// The element that replaces `element` until its member is removed from the zone.
-fn leaving_element(element: &Element, member: &Member) -> Element {
+/// The elements of [`ZONED`] for a member.
+fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelError> {
+    let mut elements = nft.elements(&[&ZONED])?;
+    elements.retain(|element| is_of(element, member));
+    Ok(elements)
+}
+
+/// The zone to which the member of an element was added. Empty if that is unknown.
+fn zone_of(element: &Element) -> &str {
+    element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()
+}
+
+/// The element that replaces `element` until DEL or GC of the network has removed its member from the zone.
+fn leaving_element(element: &Element, network: &str, member: &Member) -> Element {
     let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
-    let zone = element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default();
-    let comment = format!("{LEAVING_COMMENT}{} {zone}", member.name());
+    let (network, zone) = (OwnerTag::network_hash(network), zone_of(element));
+    let comment = format!("{LEAVING_COMMENT}{network} {} {zone}", member.name());
     Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
 }
 
-/// The member and the zone of a [`leaving_element`].
-fn parse_leaving(element: &Element) -> Option<(Member, &str)> {
-    let (name, zone) = element.comment.strip_prefix(LEAVING_COMMENT)?.split_once(' ')?;
-    Some((name.parse().map_or_else(|_| Member::Interface(name.to_owned()), Member::Source), zone))
+/// The comment of a [`leaving_element`].
+struct Leaving<'a> {
+    network_hash: &'a str,
+    member: Member,
+    zone: &'a str,
+}
+
+impl<'a> Leaving<'a> {
+    fn parse(element: &'a Element) -> Option<Self> {
+        let (network_hash, rest) = element.comment.strip_prefix(LEAVING_COMMENT)?.split_once(' ')?;
+        let (name, zone) = rest.split_once(' ')?;
+        let member = name.parse().map_or_else(|_| Member::Interface(name.to_owned()), Member::Source);
+        Some(Self { network_hash, member, zone })
+    }
+}
+
+/// The zones that some elements are leaving.
+fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
+    elements.iter().filter_map(Leaving::parse).map(|leaving| leaving.zone).collect()
 }
 
 /// The steps that mark the members of deleted accept rules as leaving. They are a part of the transaction that deletes
 /// the rules, so [`remove_leaving`] finds the members also after SIGKILL.
-pub(super) fn plan_leaving(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let (elements, mut leaving) = (nft.elements(&[&ZONED])?, BTreeSet::from_iter(members(accepts)));
     leaving.retain(|member| elements.iter().any(|element| is_of(element, member)));
     if leaving.is_empty() {
@@ -193,8 +233,8 @@ pub(super) fn plan_leaving(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<V
 
     let mut steps = Vec::new();
     for member in leaving.iter().filter(|member| !staying.contains(member)) {
-        for element in elements.iter().filter(|element| is_of(element, member) && parse_leaving(element).is_none()) {
-            let new = leaving_element(element, member);
+        for element in elements.iter().filter(|element| is_of(element, member) && Leaving::parse(element).is_none()) {
+            let new = leaving_element(element, network, member);
             steps.push(Step::DeleteElement(element.clone()));
             steps.extend(elements.iter().all(|other| other.key != new.key).then_some(Step::AddElement(new)));
         }
@@ -202,38 +242,33 @@ pub(super) fn plan_leaving(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<V
     Ok(steps)
 }
 
-/// Removes the leaving members from their zones: all, or only one. Those that another process has locked are left to it.
-pub(super) fn remove_leaving(nft: &mut Nft, only: Option<&Member>) -> Result<(), KernelError> {
-    let elements = nft.elements(&[&ZONED])?;
-    let members: BTreeSet<Member> = elements.iter().filter_map(parse_leaving).map(|(member, _)| member).collect();
-
-    let members: Vec<Member> = members.into_iter().filter(|member| only.is_none_or(|only| only == member)).collect();
+/// Removes the members that a network has marked as leaving from their zones. Other networks do not wait for that.
+pub(super) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
+    let (elements, hash) = (nft.elements(&[&ZONED])?, OwnerTag::network_hash(network));
+    let leaving = elements.iter().filter_map(Leaving::parse).filter(|leaving| leaving.network_hash == hash);
 
     let mut errors = Errors::default();
-    for members in members.chunks(MAX_LOCKS) {
-        // All are locked before the first call. Otherwise the DEL of another network would take one, and wait, too.
-        let locks: Vec<_> = members.iter().map(|member| try_lock_zone_member(&member.name())).collect();
-        for (member, lock) in members.iter().zip(locks) {
-            if let Some(Some(_lock)) = errors.take(lock) {
-                errors.add(remove_member(nft, member));
-            }
-        }
+    for member in leaving.map(|leaving| leaving.member).collect::<BTreeSet<_>>() {
+        errors.add(lock_zone_member(&member.name()).and_then(|_lock| remove_member(nft, &member)));
     }
     errors.into_result()
 }
 
-/// Removes a member from its zones if it is still leaving, and deletes its elements. The caller has its lock.
+/// Removes a member from the zones that it is leaving, and deletes those elements. The caller has the member's lock.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
-    let list = |nft: &mut Nft| -> Result<Vec<Element>, KernelError> {
-        let mut elements = nft.elements(&[&ZONED])?;
-        elements.retain(|element| is_of(element, member) && parse_leaving(element).is_some());
-        Ok(elements)
-    };
+    let elements = elements_of(nft, member)?;
+    // An older version, or rules from a file, can add a member again and keep the element that says it is leaving.
+    let is_added = elements.iter().any(|element| Leaving::parse(element).is_none());
+    let is_needed = is_added && members(&existing_accepts(nft)?).contains(member);
 
-    let elements = list(nft)?;
-    let zones: BTreeSet<&str> = elements.iter().filter_map(parse_leaving).map(|(_, zone)| zone).collect();
-    if !zones.is_empty() && firewalld::is_running() {
+    let zones = leaving_zones(&elements);
+    if !is_needed && !zones.is_empty() && firewalld::is_running() {
         zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?;
     }
-    nft.transact(|nft| Ok((None, list(nft)?.into_iter().map(Step::DeleteElement).collect())))
+    nft.transact(|nft| {
+        let mut leaving = elements_of(nft, member)?;
+        leaving
+            .retain(|element| Leaving::parse(element).is_some() && elements.iter().any(|old| old.key == element.key));
+        Ok((None, leaving.into_iter().map(Step::DeleteElement).collect()))
+    })
 }

@@ -239,14 +239,14 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
 }
 
 /// Plans to delete the accept rules of some subnets in iptables.
-pub(crate) type DeleteAccepts = fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
+pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// Deletes the elements of `network`'s endpoints that are not `valid`, and shared chains that no network uses.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
     valid: &HashSet<OwnerTag>,
-    delete_accepts: DeleteAccepts,
+    delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
@@ -254,7 +254,7 @@ pub(crate) fn remove_invalid(
 }
 
 /// Deletes the shared chains that no network uses.
-fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts) -> Result<(), KernelError> {
+fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
@@ -299,7 +299,7 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
 pub(crate) fn delete_users(
     nft: &mut Nft,
     select: Select<'_>,
-    delete_accepts: DeleteAccepts,
+    delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
@@ -329,7 +329,7 @@ fn plan_deletion(
     nft: &mut Nft,
     users: Vec<Element>,
     mut chains: Vec<SharedChain>,
-    delete_accepts: DeleteAccepts,
+    delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
     chains.truncate(MAX_STEPS);
     let accepts = forwarding::accepts(&chains);

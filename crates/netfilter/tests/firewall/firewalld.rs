@@ -1,7 +1,7 @@
 //! The calls to firewalld over D-Bus. A script replaces `busctl`: it records the calls, and answers as firewalld
 //! does. `tests/tests/firewall` has tests with the real firewalld.
 
-use model::{Firewall, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
+use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
 use netfilter::HostFirewall;
 
 use crate::forwarding::forward;
@@ -60,7 +60,7 @@ fn install(firewall: &mut HostFirewall, owner: &Owner, intents: &[Intent]) -> Re
 /// Both steps of the last DEL.
 fn remove_shared(firewall: &mut HostFirewall, network: &str) {
     firewall.remove_shared(network).unwrap();
-    firewall.remove_from_zones().unwrap();
+    firewall.remove_from_zones(network).unwrap();
 }
 
 #[test]
@@ -126,6 +126,87 @@ fn the_next_del_or_add_completes_a_killed_del() {
     }
 }
 
+/// A host on which the last DEL of the network `web` was killed before it has called firewalld.
+fn kill_last_del(intents: &[Intent]) -> HostFirewall {
+    start(true);
+    run("nft add table inet firewalld");
+    let mut killed = HostFirewall::new(linux::is_own_address);
+    install(&mut killed, &owner("a"), intents).unwrap();
+    killed.remove_shared("web").unwrap();
+    calls();
+    HostFirewall::new(linux::is_own_address)
+}
+
+#[test]
+fn other_networks_do_not_call_firewalld_for_a_killed_del() {
+    in_namespace(|| {
+        let mut firewall = kill_last_del(&intents(ForwardingBackend::Auto, true));
+        remove_shared(&mut firewall, "another");
+        firewall.remove_invalid(PluginRules::Driver, "another", &[]).unwrap();
+        assert_eq!(calls(), Vec::<String>::new());
+
+        firewall.remove_invalid(PluginRules::Driver, "web", &[]).unwrap();
+        assert_eq!(run("ls /run/zone"), "");
+    });
+}
+
+#[test]
+fn del_succeeds_if_the_zone_was_deleted() {
+    in_namespace(|| {
+        let mut firewall = kill_last_del(&intents(ForwardingBackend::Auto, true));
+        std::fs::write("/run/refuse", "INVALID_ZONE: trusted").unwrap();
+        remove_shared(&mut firewall, "web");
+        assert!(!ruleset().contains("trusted"), "{}", ruleset());
+    });
+}
+
+#[test]
+fn a_subnet_of_a_killed_del_moves_to_the_zone_of_the_next_add() {
+    in_namespace(|| {
+        let [Intent::Forward(forwarding)] = intents(ForwardingBackend::Auto, true) else { unreachable!() };
+        let mut firewall = kill_last_del(&[Intent::Forward(forwarding.clone())]);
+        install(&mut firewall, &owner("b"), &[Intent::Forward(Forwarding { zone: "pods".into(), ..forwarding })])
+            .unwrap();
+        assert_eq!(run("cat /run/zone/*"), "pods\npods\n");
+        remove_shared(&mut firewall, "web");
+        assert_eq!(run("ls /run/zone"), "");
+    });
+}
+
+#[test]
+fn a_subnet_in_use_stays_although_saved_rules_say_that_it_is_leaving() {
+    in_namespace(|| {
+        let intents = intents(ForwardingBackend::Auto, true);
+        let mut firewall = kill_last_del(&intents);
+        run("nft list set inet cnm firewalld_subnets >/run/saved");
+        install(&mut firewall, &owner("b"), &intents).unwrap();
+        run("nft -f /run/saved");
+        assert!(ruleset().contains("leaving"), "{}", ruleset());
+
+        firewall.remove_from_zones("web").unwrap();
+        assert_eq!(run("ls /run/zone"), "10.1.2.0_24\nfd00:1::_64\n");
+        assert!(!ruleset().contains("leaving"), "{}", ruleset());
+    });
+}
+
+#[test]
+fn concurrent_adds_call_firewalld_once_for_each_subnet() {
+    in_namespace(|| {
+        start(true);
+        run("nft add table inet firewalld");
+        std::fs::write("/run/busctl", BUSCTL.replace("\naddSource) ", "\naddSource) sleep 0.3; ")).unwrap();
+        std::thread::scope(|scope| {
+            for name in ["a", "b", "c", "d"] {
+                let intents = intents(ForwardingBackend::Auto, true);
+                scope.spawn(move || {
+                    install(&mut HostFirewall::new(linux::is_own_address), &owner(name), &intents).unwrap()
+                });
+            }
+        });
+        assert_eq!(calls(), ["addSource ss trusted 10.1.2.0/24", "addSource ss trusted fd00:1::/64"]);
+    });
+}
+
 #[test]
 fn a_repair_that_the_last_del_overtakes_leaves_no_subnet_in_the_zone() {
     in_namespace(|| {
@@ -188,7 +269,7 @@ fn an_error_of_firewalld_names_the_address_and_the_next_del_tries_again() {
         assert!(error.starts_with("firewalld failed to look up the address 10.1.2.3/32"), "{error}");
         run("rm /run/refuse");
         install(&mut firewall, &owner("a"), &intents).unwrap();
-        std::fs::write("/run/refuse", "INVALID_ZONE: trusted").unwrap();
+        std::fs::write("/run/refuse", "COMMAND_FAILED").unwrap();
         let error = firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to remove the address 10.1.2.3/32 from its zone"), "{error}");
         run("rm /run/refuse");
