@@ -103,6 +103,8 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
             pending = process.server.next() => if matches!(pending.request, Request::Status {} | Request::Examine {}) {
                 let problem = local_problem(reason, "the agent waits for it, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
+            } else {
+                process.note_ingress(&pending.request);
             },
         }
     }

@@ -172,7 +172,7 @@ impl<'a> Agent<'a> {
         self.paths.measure_due(&self.probe_sockets);
         self.dataplane.restore_firewall(&self.cluster);
         self.respond_to_waiting().await;
-        Work::Nothing
+        if self.adopt_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
     fn on_probe(&mut self, probe: &Probe) -> Work {
@@ -192,6 +192,7 @@ impl<'a> Agent<'a> {
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
+        self.process.note_ingress(&request.request);
         self.respond(request, Instant::now()).await;
         work
     }

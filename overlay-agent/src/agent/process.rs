@@ -1,9 +1,11 @@
 //! What the agent keeps when the address of its host changes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use agent_protocol::{Check, Request, Vni};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -28,6 +30,9 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, and since when.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
+    /// The requests about networks with `ingress`, until the agent knows its host and the others. If ADD has run before
+    /// the agent's first start, only a CHECK or STATUS reports `ingress`.
+    pub(super) ingress_checks: BTreeMap<Vni, Check>,
     /// The requests of the status that wait for their probes.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
@@ -64,11 +69,21 @@ impl Process {
             signals,
             server,
             waiting: Vec::new(),
+            ingress_checks: BTreeMap::new(),
             examinations: JoinSet::new(),
             names_changed,
             previous_address: None,
             tunnel_addresses: TunnelAddresses::default(),
         })
+    }
+
+    /// Adds a request to [`Process::ingress_checks`], if it is one of those.
+    pub(super) fn note_ingress(&mut self, request: &Request) {
+        if let Request::Check(check) = request
+            && check.ingress
+        {
+            self.ingress_checks.insert(check.vni, check.clone());
+        }
     }
 
     /// Reads the configuration file again, and returns whether it is valid. If not, the old configuration stays.

@@ -243,12 +243,6 @@ impl Cluster {
             return admission;
         }
 
-        // If ADD has run before the agent's first start, a later CHECK or STATUS is the first to report `ingress`.
-        let has_claim = self.claims.get(check.vni).is_some_and(|claim| !claim.subnets.is_empty());
-        if check.ingress && !check.claim && !has_claim && self.members.this.networks.contains_key(&check.vni) {
-            self.claim_in_advance(check);
-        }
-
         let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         if check.claim {
             match self.claims.claim(check, &usage, &self.members.competition()) {
@@ -291,6 +285,24 @@ impl Cluster {
         if self.claims.claim(check, &usage, &self.members.competition()) == Ok(true) {
             self.schedule.request_write();
         }
+    }
+
+    /// Whether this host has advertised its networks, and so knows the other hosts.
+    pub(crate) const fn is_published(&self) -> bool {
+        self.subscriptions.is_published
+    }
+
+    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether the
+    /// network has such containers.
+    pub(crate) fn claim_for_containers(&mut self, check: &Check) -> bool {
+        let network = self.subscriptions.networks.get(&check.vni);
+        let is_needed = self.claims.get(check.vni).is_none_or(|claim| claim.subnets.is_empty())
+            && network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()))
+            && admission::check_network(check, &self.members, &self.claims).is_ok();
+        if is_needed {
+            self.claim_in_advance(check);
+        }
+        is_needed
     }
 
     /// Releases what this host has claimed in a network, because it was removed.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent_protocol::{Check, Request, Response};
+use agent_protocol::{Check, HostSubnets, Request, Response};
 use model::FIREWALL_LAYOUT;
 use tokio::time::Instant;
 use tracing::warn;
@@ -118,17 +118,39 @@ impl Agent<'_> {
         if let Admission::Accepted(host_subnets) = &admission {
             self.last_status = (!check.claim && check.fixed_subnets().is_empty()).then(|| check.clone());
 
-            // The next ADD may come when the agent does not run.
-            self.state.save_claims(&self.cluster);
-            self.state.save_admission(check, host_subnets.as_ref());
-
-            // The container's ports are published next.
-            if check.ingress
-                && let Err(error) = self.dataplane.ingress.watch()
-            {
-                warn!("{error}");
-            }
+            self.prepare(check, host_subnets.as_ref());
         }
         admission
+    }
+
+    /// Takes over the networks with `ingress` whose containers are older than this agent's state. Returns whether there
+    /// were any.
+    pub(super) fn adopt_ingress_networks(&mut self) -> bool {
+        if !self.cluster.is_published() {
+            return false;
+        }
+
+        let mut has_adopted = false;
+        for check in std::mem::take(&mut self.process.ingress_checks).into_values() {
+            if self.cluster.claim_for_containers(&check) {
+                self.prepare(&check, self.cluster.host_subnets(check.vni).as_ref());
+                has_adopted = true;
+            }
+        }
+        has_adopted
+    }
+
+    /// Prepares this host for the containers of an accepted network.
+    fn prepare(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
+        // The next ADD may come when the agent does not run.
+        self.state.save_claims(&self.cluster);
+        self.state.save_admission(check, host_subnets);
+
+        // The container's ports are published next.
+        if check.ingress
+            && let Err(error) = self.dataplane.ingress.watch()
+        {
+            warn!("{error}");
+        }
     }
 }

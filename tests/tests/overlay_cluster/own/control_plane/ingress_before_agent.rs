@@ -9,6 +9,27 @@ use super::ingress::PORT;
 
 #[test]
 fn the_command_after_the_agent_publishes_the_port_on_all_hosts() {
+    assert_port_is_published(|_| {}, |_| {});
+}
+
+#[test]
+fn the_command_may_run_before_the_agent_knows_other_hosts() {
+    assert_port_is_published(|cluster| cluster.partition(&[1], &[2]), Cluster::heal);
+}
+
+#[test]
+fn the_command_may_run_before_the_agent_has_its_address() {
+    let change = |verb: &'static str| {
+        move |cluster: &Cluster| {
+            let host = cluster.host(2);
+            host.run(&format!("ip address {verb} {}/24 dev {}", host.vtep(Family::V4), host.uplink(0)));
+        }
+    };
+    assert_port_is_published(change("del"), change("add"));
+}
+
+/// Calls `before` before the second host's agent starts, and `after` after its `cnm repair --ingress`.
+fn assert_port_is_published(before: impl FnOnce(&Cluster), after: impl FnOnce(&Cluster)) {
     let cluster = Cluster::build(Plan::hosts(2).switched());
     let mut agents = Agents::configure(&cluster);
     let (first, second) = (cluster.host(1), cluster.host(2));
@@ -25,9 +46,11 @@ fn the_command_after_the_agent_publishes_the_port_on_all_hosts() {
     let _server = NamedServer::start(&web, 80, "web");
     second
         .cnm(&format!("connect shop web --cap {}", json!({"portMappings": [{"hostPort": PORT, "containerPort": 80}]})));
+    before(&cluster);
     agents.restart(second);
     // What cnm-ingress.service runs.
     second.cnm("repair --ingress");
+    after(&cluster);
 
     eventually("the port answers on the other host", || {
         let answer = ask(cluster.outside(), (first.address(Family::V4, 0), PORT).into(), false);
