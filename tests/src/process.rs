@@ -15,6 +15,10 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// After this time [`eventually`] gives up. While other tests run, firewalld needs five seconds to start.
 pub(crate) const CONDITION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The pauses of [`eventually`] grow, because most conditions start programs, which take CPU time from other tests.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
 /// Repeats `ask` until it returns `Ok`, for at most 30 seconds.
 ///
 /// # Panics
@@ -32,7 +36,7 @@ pub(crate) fn repeat<T>(limit: Duration, mut ask: impl FnMut() -> Result<T, Stri
     let start = Instant::now();
     loop {
         match ask() {
-            Err(_) if start.elapsed() < limit => thread::sleep(Duration::from_millis(5)),
+            Err(_) if start.elapsed() < limit => thread::sleep((start.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE)),
             answer => return answer,
         }
     }

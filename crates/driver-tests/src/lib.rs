@@ -85,8 +85,8 @@ macro_rules! tests {
 #[macro_export]
 macro_rules! concurrent_tests {
     ($setup:ty, $cases:expr; $($name:ident: $first:ident, $second:ident;)+) => {
-        /// `make quick` omits this module.
-        mod concurrent {
+        /// The two processes run in every order of their calls.
+        mod slow {
             use super::*;
 
             $(
