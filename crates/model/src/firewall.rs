@@ -169,7 +169,8 @@ pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 /// Where `overlay-agent` saves what must survive a restart. `VNI.json` has this host's parts of a network's subnets.
 pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
-/// Where `overlay-agent` keeps the files that it cannot write to [`OVERLAY_AGENT_DIRECTORY`]. They are newer than those.
+/// Where `overlay-agent` keeps the files that it cannot write to [`OVERLAY_AGENT_DIRECTORY`]. They are newer than
+/// those.
 pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";
 
 /// The program that finds the hosts and containers of an overlay.
@@ -277,8 +278,8 @@ pub trait Firewall {
     /// What could not be deleted, after everything was tried.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
 
-    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes the network's subnets from their zone
-    /// of firewalld. The caller does not hold the host lock.
+    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes the network's subnets from their
+    /// zone of firewalld. The caller does not hold the host lock.
     ///
     /// # Errors
     /// What could not be removed, after everything was tried.
