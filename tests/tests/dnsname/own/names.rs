@@ -1,6 +1,8 @@
 //! Which names containers can resolve.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, Shutdown};
+use std::os::unix::net::UnixStream;
 
 use cnm_tests::{Conf, Host, OUTSIDE};
 use serde_json::json;
@@ -60,6 +62,13 @@ fn a_name_of_two_containers_has_the_addresses_of_both_in_any_order() {
     web.detach(&host, &two);
 }
 
+/// Reports a changed file to the resolver, as the plugin does. Otherwise it may use the old one for 100 ms.
+fn report_change(host: &Host) {
+    let mut stream = host.enter(|| UnixStream::connect("/run/cnm-dns/resolver.sock")).expect("the resolver runs");
+    stream.write_all(b"update").and_then(|()| stream.shutdown(Shutdown::Write)).expect("a request");
+    assert_eq!(io::read_to_string(stream).expect("a response"), "ok");
+}
+
 #[test]
 fn a_long_answer_is_complete_by_tcp() {
     let (host, web) = (Host::new(), Network::new("web", 1));
@@ -67,6 +76,7 @@ fn a_long_answer_is_complete_by_tcp() {
     let lines = (1..=200).map(|number| format!("@192.0.2.2/c{number} 10.1.2.{number}  app\n")).collect::<String>();
     let file = format!("{}/web", super::DIRECTORY);
     host.write_file(&file, host.read_file(&file).expect("the names") + &lines);
+    report_change(&host);
     let by_udp = one.sandbox.resolve_in_order(RESOLVER, "app").expect("an answer");
     assert!(by_udp.len() > 10 && by_udp.len() < 200, "{}", by_udp.len());
     // The container on the own host comes first.
