@@ -119,7 +119,7 @@ pub fn all(endpoints: usize) -> Vec<Case> {
         Case { verbs, ..case("IPv4, one by one", 20, endpoints) },
         Case { concurrency: CONCURRENCY, ..case("IPv4, 16 in parallel", 3 * CONCURRENCY, endpoints) },
         case("IPv4, alone, after idling", 1, endpoints / 2),
-        present(900),
+        present(200),
         Case { verbs: vec![Verb::Add, Verb::Gc], rounds: MIN_ROUNDS, ..case("IPv4, 500 to collect", 500, endpoints) },
         Case { network: Network { backend: "iptables", ..plain }, ..case("IPv4, iptables", 10, endpoints / 4) },
         Case { network: Network { dual_stack: true, ..plain }, ..case("dual stack", 10, endpoints / 4) },
