@@ -27,8 +27,24 @@ fn hold(cluster: &Cluster) -> Vec<File> {
     cluster.hosts().map(|host| File::open(host.net_path()).expect("a namespace")).collect()
 }
 
+/// Runs an ignored test in a process of its own. With `cargo test`, this one has the namespaces of other tests open.
+#[track_caller]
+fn run_alone(test: &str) {
+    #[expect(clippy::disallowed_methods, reason = "this test program, not a plugin")]
+    let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
+    let output = command.args(["--ignored", "--exact", test]).output().expect("it starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains(" 1 passed;"), "{text}");
+}
+
 #[test]
 fn a_dropped_cluster_leaves_no_namespace() {
+    run_alone("clean_up::drop_a_cluster");
+}
+
+#[test]
+#[ignore = "`a_dropped_cluster_leaves_no_namespace` runs this in another process"]
+fn drop_a_cluster() {
     let cluster = Cluster::build(Plan::hosts(3).two_cables());
     ManualVxlan::new(5, Family::V4).build(&cluster);
     let nets: Vec<String> = cluster.hosts().map(|host| net_link(host)).collect();
@@ -43,6 +59,12 @@ fn a_dropped_cluster_leaves_no_namespace() {
 
 #[test]
 fn a_panic_leaves_no_namespace_and_no_process() {
+    run_alone("clean_up::panic_with_a_cluster");
+}
+
+#[test]
+#[ignore = "`a_panic_leaves_no_namespace_and_no_process` runs this in another process"]
+fn panic_with_a_cluster() {
     let (mut nets, mut open) = (Vec::new(), Vec::new());
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let cluster = Cluster::with_hosts(3);
