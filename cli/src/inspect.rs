@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use cni::json::Node;
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
-use libcni::cache::{Attachment, NetnsState};
+use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::id::{hash, short_id};
 use model::interface::first_address;
 use networks::new_network::{AUX_ADDRESSES, static_addresses};
@@ -67,7 +68,7 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
         "Containers": endpoints.map(containers),
         "Options": metadata.options,
         "Labels": metadata.labels,
-        "Endpoints": endpoints.map(|all| all.iter().map(|endpoint| endpoint_json(endpoint)).collect::<Vec<_>>()),
+        "Endpoints": endpoints.map(|all| endpoints_json(all.iter().copied())),
         "File": network.file,
         "CniVersion": network.version,
         "DisableCheck": network.disable_check,
@@ -165,15 +166,21 @@ fn endpoint_id(attachment: &Attachment) -> String {
     hash(&format!("{network} {container_id} {ifname}"))
 }
 
+/// A list of [`endpoint_json`].
+pub(crate) fn endpoints_json<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Value {
+    let locator = Locator::default();
+    attachments.into_iter().map(|attachment| endpoint_json(&locator, attachment)).collect()
+}
+
 /// An interface that is connected to a network, for `--json`.
-pub(crate) fn endpoint_json(attachment: &Attachment) -> Value {
+pub(crate) fn endpoint_json(locator: &Locator, attachment: &Attachment) -> Value {
     json!({
         "network": attachment.network,
         "containerID": attachment.container_id,
         "ifname": attachment.ifname,
         "sandbox": attachment.netns,
         "addresses": attachment.addresses(),
-        "alive": match attachment.netns_state() {
+        "alive": match locator.netns_state(attachment) {
             NetnsState::Exists => Some(true),
             NetnsState::Deleted => Some(false),
             NetnsState::Unknown => None,

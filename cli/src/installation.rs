@@ -7,14 +7,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use cni::{Code, Error};
+use networks::repair::adopt::REPLACED;
 use serde::{Deserialize, Serialize};
 use system::file::{self, Access, Durability};
-use system::lock::LOCK_FILES;
+use system::programs::is_own_binary;
 
 /// The file with the [`Record`], below `share`.
 const RECORD: &str = "cnm/installed.json";
-/// The subdirectory for plugins of other projects that those of cnm have replaced.
-const REPLACED: &str = "replaced-by-cnm";
 /// The name of a file while it is written.
 const NEW_FILE: &str = ".cnm-new";
 
@@ -187,12 +186,6 @@ fn failed(verb: &str, path: &Path, error: &io::Error) -> Error {
 
 fn remove_file(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| failed("delete", path, &error))
-}
-
-/// Whether a file is a binary of cnm. Those of all releases contain the path of the host lock. The file is not
-/// executed, because it may be anything.
-pub(crate) fn is_own_binary(path: &Path) -> io::Result<bool> {
-    Ok(String::from_utf8_lossy(&fs::read(path)?).contains(LOCK_FILES[0]))
 }
 
 /// Those of the paths at which there is something else than a binary of cnm, also a symbolic link.

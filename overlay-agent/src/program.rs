@@ -1,5 +1,6 @@
 //! The program `overlay-agent`.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -63,6 +64,7 @@ pub async fn main() -> ExitCode {
         biased;
         ended = run(&arguments) => ended,
         Ok(binary) = upgrade => Err(binary.execute(&[])).context("execute the new binary"),
+        never = notify_watchdog() => match never {},
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -70,6 +72,15 @@ pub async fn main() -> ExitCode {
             error!("{error:#}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Keeps systemd from replacing the agent. It runs in the thread of the main loop, and so stops when that is blocked.
+async fn notify_watchdog() -> Infallible {
+    let Some(interval) = system::notify::watchdog_interval() else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(interval).await;
+        system::notify::alive().unwrap_or_else(|error| error!("cannot notify the watchdog: {error}"));
     }
 }
 

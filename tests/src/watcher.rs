@@ -35,9 +35,14 @@ impl<'a> Watcher<'a> {
     /// Starts it, and waits until it has checked all containers once. `networks` is `NETCONFPATH`.
     #[must_use]
     pub fn start(host: &'a Host, networks: &str) -> Self {
+        Self::with_path(host, networks, host.plugins().directory())
+    }
+
+    /// Like [`Watcher::start`], with another `CNI_PATH`.
+    #[must_use]
+    pub fn with_path(host: &'a Host, networks: &str, path: &str) -> Self {
         let directory = host.plugins().directory();
-        let command =
-            format!("NETCONFPATH={networks} CNI_PATH={directory} exec {directory}/cnm repair --watch 2>{LOG}");
+        let command = format!("NETCONFPATH={networks} CNI_PATH={path} exec {directory}/cnm repair --watch 2>{LOG}");
         host.write_file(LOG, "");
         let watcher = Self { host, process: host.start("sh", &["-c", &command]), _plugins: BatchPlugins(host) };
         watcher.wait_for("is watching");

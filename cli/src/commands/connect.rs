@@ -2,6 +2,7 @@
 
 use cni::{AddResult, Error};
 use libcni::cache::Attachment;
+use libcni::endpoint::Locator;
 use libcni::plugin_chain::parse_result;
 use libcni::runtime::Runtime;
 use networks::connect::{self, ConnectOptions, DisconnectOptions};
@@ -48,7 +49,7 @@ pub(crate) fn disconnect(
             "{ifname} of {sandbox} was not connected to {network}; called the plugins to remove anything that is left"
         )
     };
-    let mut json = endpoint_json(&attachment);
+    let mut json = endpoint_json(&Locator::default(), &attachment);
     json["known"] = is_saved.into();
     Ok(Output::new(format!("{text}\n"), json))
 }

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cni::Error;
-use libcni::cache::{Attachment, NetnsState};
+use libcni::cache::Attachment;
 use libcni::container;
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::parallel;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
@@ -51,7 +52,9 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let status = needs_agent.then(|| agent::status(arguments.svg).ok()).flatten().unwrap_or_default().0;
     let ports = ports_of_hosts(&status);
     let shown: Vec<&Attachment> = attachments.iter().filter(|attachment| names.contains(&attachment.network)).collect();
-    let described = parallel::visit(runtime, &shown, |runtime, attachment| describe_container(runtime, attachment));
+    let locator = Locator::default();
+    let described =
+        parallel::visit(runtime, &shown, |runtime, attachment| describe_container(runtime, &locator, attachment));
     let mut containers: BTreeMap<&str, Vec<(&Attachment, Container)>> = BTreeMap::new();
     for (attachment, container) in shown.into_iter().zip(described) {
         containers.entry(&attachment.network).or_default().push((attachment, container));
@@ -62,7 +65,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         let mut network = Network::default();
         let mut has_differences = false;
         for (attachment, container) in containers.remove(name.as_str()).unwrap_or_default() {
-            has_differences |= !container.problems.is_empty() && attachment.netns_state() != NetnsState::Deleted;
+            has_differences |= !container.problems.is_empty() && locator.locate(attachment).is_in_use();
             network.containers.push(container);
         }
         match configurations.iter().find(|network| network.name == name) {
@@ -107,14 +110,14 @@ fn problems_without_file(host: Option<&mut Linux>, name: &str) -> Result<Vec<Str
     Ok(problems)
 }
 
-fn describe_container(runtime: &Runtime, attachment: &Attachment) -> Container {
+fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Container {
     let address = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
         name: container::name_or_sandbox(attachment).to_owned(),
         ifname: attachment.ifname.clone(),
         addresses: attachment.addresses().into_iter().map(address).collect(),
         ports: published_ports(attachment),
-        problems: problems(runtime, attachment),
+        problems: problems(runtime, locator, attachment),
     }
 }
 
@@ -136,15 +139,15 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
 }
 
 /// The problems of a container: the differences that CHECK finds, or that its network namespace was deleted.
-fn problems(runtime: &Runtime, attachment: &Attachment) -> Vec<String> {
-    if attachment.netns_state() == NetnsState::Deleted {
+fn problems(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Vec<String> {
+    if locator.netns_state(attachment) == NetnsState::Deleted {
         let command = format!("cnm prune {}", attachment.network);
         return vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
     }
     if !is_root() {
         return Vec::new();
     }
-    match repair(runtime, attachment, RepairMode::DryRun) {
+    match repair(runtime, locator, attachment, RepairMode::DryRun) {
         Ok(report) => report.differences.iter().map(ToString::to_string).collect(),
         Err(error) => vec![error.to_string()],
     }

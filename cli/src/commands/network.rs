@@ -1,8 +1,9 @@
 //! `cnm create`, `cnm rm`, `cnm ls`, `cnm inspect` and `cnm exists`.
 
 use cni::{Code, Error};
-use libcni::cache::{Attachment, NetnsState};
+use libcni::cache::Attachment;
 use libcni::configuration::{NetworkConfig, find_exact_network};
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::id::short_id;
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
@@ -216,15 +217,16 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: S
 
     if let Some(mut endpoints) = endpoints.filter(|endpoints| !endpoints.is_empty()) {
         endpoints.sort_by_cached_key(|endpoint| sort_key(short_name(&endpoint.netns)));
-        let rows: Vec<[String; 5]> = endpoints.into_iter().map(endpoint_row).collect();
+        let locator = Locator::default();
+        let rows: Vec<[String; 5]> = endpoints.into_iter().map(|endpoint| endpoint_row(&locator, endpoint)).collect();
         text.push('\n');
         text.push_str(&style.table(["SANDBOX", "INTERFACE", "ADDRESSES", "STATE", "CONTAINER"], &rows));
     }
     text
 }
 
-fn endpoint_row(attachment: &Attachment) -> [String; 5] {
-    let state = match attachment.netns_state() {
+fn endpoint_row(locator: &Locator, attachment: &Attachment) -> [String; 5] {
+    let state = match locator.netns_state(attachment) {
         NetnsState::Exists => "connected",
         NetnsState::Deleted => "sandbox deleted",
         NetnsState::Unknown => "unknown",

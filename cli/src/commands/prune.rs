@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::PruneArguments;
 use crate::filter::is_selected;
-use crate::inspect::endpoint_json;
+use crate::inspect::endpoints_json;
 use crate::output::{Output, Style};
 
 /// Finds the networks that no container uses, and asks whether to remove them, like Docker. `--force` answers yes.
@@ -97,7 +97,7 @@ fn report_text(report: &Report, dry_run: bool, style: Style) -> String {
 }
 
 fn report_json(report: &Report, dry_run: bool) -> Value {
-    let endpoints = |attachments: &[Attachment]| attachments.iter().map(endpoint_json).collect::<Vec<_>>();
+    let endpoints = |attachments: &[Attachment]| endpoints_json(attachments);
     json!({
         "network": report.network,
         "dryRun": dry_run,

@@ -4,6 +4,7 @@ use cni::{Code, Error};
 use docker_driver::Containers;
 use libcni::cache::Attachment;
 use libcni::container;
+use libcni::endpoint::Locator;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use networks::repair::{self, Outcome, advice};
@@ -57,7 +58,8 @@ pub(super) fn repair_containers(
         let msg = format!("{failed} of {} connections cannot be repaired\n{text}", outcomes.len());
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
-    let json = outcomes.iter().map(|(attachment, outcome)| to_json(attachment, outcome, dry_run)).collect();
+    let locator = Locator::default();
+    let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, dry_run)).collect();
     Ok(Output::new(text(&outcomes, dry_run, style), json))
 }
 
@@ -65,6 +67,7 @@ pub(super) fn repair_containers(
 fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> String {
     let mut text = String::new();
     let mut intact = 0;
+    let locator = Locator::default();
     for (attachment, outcome) in outcomes {
         let (state, reasons) = match outcome {
             Outcome::Intact => {
@@ -77,9 +80,10 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
                 let state = if dry_run { "would be repaired" } else { "repaired" };
                 (state, differences.iter().map(ToString::to_string).collect())
             }
-            Outcome::Failed(errors) => {
-                ("cannot be repaired", errors.iter().map(ToString::to_string).chain([advice(attachment)]).collect())
-            }
+            Outcome::Failed(errors) => (
+                "cannot be repaired",
+                errors.iter().map(ToString::to_string).chain([advice(&locator, attachment)]).collect(),
+            ),
         };
         let Attachment { network, ifname, .. } = attachment;
         let name = escape_control_characters(container::name_or_sandbox(attachment));
@@ -94,7 +98,7 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
     text
 }
 
-fn to_json(attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {
+fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {
     let (state, differences) = match outcome {
         Outcome::Intact => ("intact", [].as_slice()),
         Outcome::NotChecked(_) => ("notChecked", [].as_slice()),
@@ -102,7 +106,7 @@ fn to_json(attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {
         Outcome::Repaired(differences) => (if dry_run { "different" } else { "repaired" }, differences.as_slice()),
         Outcome::Failed(errors) => ("failed", errors.as_slice()),
     };
-    let mut json = endpoint_json(attachment);
+    let mut json = endpoint_json(locator, attachment);
     json["state"] = state.into();
     json["differences"] = differences.iter().map(ToString::to_string).collect();
     json

@@ -6,7 +6,7 @@ use cni::{Code, Error};
 use linux::named_netns;
 use serde_json::json;
 
-use crate::inspect::endpoint_json;
+use crate::inspect::endpoints_json;
 use crate::output::{Output, Style};
 use libcni::cache::Attachment;
 use libcni::runtime::Runtime;
@@ -53,7 +53,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -
         io::ErrorKind::NotFound => missing(),
         _ => Error::new(Code::InvalidNetns, format!("cannot remove sandbox {name}: {error}")),
     })?;
-    let stale: Vec<_> = connected.iter().map(endpoint_json).collect();
+    let stale = endpoints_json(&connected);
     let text = format!("{}\n", style.green(&format!("removed sandbox {name}")));
     Ok(Output::new(text, json!({"name": name, "stale": stale})))
 }
@@ -79,7 +79,7 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
             "name": name,
             "path": sandbox.path,
             "alive": is_namespace,
-            "endpoints": connected.as_ref().map(|connected| connected.iter().map(endpoint_json).collect::<Vec<_>>()),
+            "endpoints": connected.as_ref().map(endpoints_json),
         }));
         let state = if is_namespace { "exists" } else { "unmounted" };
         let networks = connected.map_or_else(|| "?".to_owned(), |connected| networks_text(&connected));

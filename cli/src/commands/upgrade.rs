@@ -8,16 +8,16 @@ use std::time::Duration;
 use cni::Error;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
+use networks::repair::adopt::adopt_endpoints;
 use serde_json::json;
 use system::daemon::{UPGRADE_INTERVAL, has_systemd};
 use system::file::is_same_file;
-use system::programs;
+use system::programs::{self, is_own_binary};
 use system::running::{self, RunningProcess, Signal};
 use system::upgrade::Relaunch;
 use system::wait::wait_until;
 
 use super::repair::repair_containers;
-use crate::installation::is_own_binary;
 use crate::output::{Output, Style};
 
 /// The unit of `overlay-agent`.
@@ -56,6 +56,11 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
+    match adopt_endpoints(runtime) {
+        Ok(0) => {}
+        Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
+        Err(error) => eprintln!("warning: {error}"),
+    }
     match repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN) {
         Ok(repaired) => {
             text.push_str(&repaired.text);

@@ -31,6 +31,10 @@ pub const ALL_PROBLEMS: &str = "cnm.dev/all-problems";
 /// interfaces and routes. Runtimes do not send it.
 pub const HOST_ONLY: &str = "cnm.dev/host-only";
 
+/// The key with which `cnm` keeps CHECK, STATUS and GC from calling the IPAM plugin of another project. Runtimes do not
+/// send it.
+pub const OWN_IPAM_ONLY: &str = "cnm.dev/own-ipam-only";
+
 /// What the plugin's process prints, and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {

@@ -2,11 +2,9 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-
 use crate::address::parse_ip_or_cidr;
 use crate::json::{Json, Node};
-use crate::protocol::{ALL_PROBLEMS, HOST_ONLY};
+use crate::protocol::{ALL_PROBLEMS, HOST_ONLY, OWN_IPAM_ONLY};
 use crate::{AddResult, Attachment, CniArgs, Code, Command, Dns, Error, Request};
 
 impl Request {
@@ -29,25 +27,6 @@ impl Request {
         request.conf.set("ipam", ipam);
         request.stdin = request.conf.pretty().into_bytes();
         request
-    }
-
-    /// Copies this request so that an IPAM plugin reserves these addresses. If addresses are requested already, nothing
-    /// is changed.
-    ///
-    /// # Errors
-    /// Code 4 or 6 if the lists of requested addresses cannot be read.
-    pub fn with_requested_addresses(&self, addresses: &[IpNet]) -> Result<Self, Error> {
-        let mut request = self.clone();
-        let mut is_requested = self.cni_args(&["IP"])?.get("IP").is_some();
-        for source in self.args_cni()?.into_iter().chain(self.runtime_config()?) {
-            is_requested |= !source.list("ips")?.is_empty();
-        }
-        if !is_requested {
-            let list = addresses.iter().map(|address| Json::from(address.to_string())).collect();
-            request.conf.set("runtimeConfig", Json::Object(vec![("ips".to_owned(), Json::Array(list))]));
-            request.stdin = request.conf.pretty().into_bytes();
-        }
-        Ok(request)
     }
 
     /// Parses `CNI_ARGS` for a plugin that supports the keys `known`.
@@ -156,6 +135,12 @@ impl Request {
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
+    }
+
+    /// Whether the IPAM plugin is called only if it is one of cnm ([`OWN_IPAM_ONLY`]).
+    #[must_use]
+    pub fn is_own_ipam_only(&self) -> bool {
+        self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()
     }
 
     /// The attachments that GC must keep. The list is empty if the key is missing.

@@ -25,6 +25,16 @@ pub(crate) fn names(network: &str) -> Vec<String> {
     text.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
+/// Whether a running `dnsmasq` has the names of the container with these addresses.
+pub(crate) fn serves(network: &str, addresses: &[IpAddr]) -> bool {
+    directory(network).is_some_and(|directory| matches!(process(&directory), Ok(Some(_))))
+        && names(network).iter().any(|line| has_address(line, addresses))
+}
+
+fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
+    line.split_whitespace().next().and_then(|ip| ip.parse().ok()).is_some_and(|ip: IpAddr| addresses.contains(&ip))
+}
+
 /// Ends the `dnsmasq` of a network, and removes its files.
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
     let Some(directory) = directory(network) else { return Ok(()) };
@@ -38,11 +48,8 @@ pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
 /// Removes the names of a container. Ends the `dnsmasq` if no other one is left.
 pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelError> {
     let Some(directory) = directory(network) else { return Ok(()) };
-    let is_removed = |line: &str| {
-        line.split_whitespace().next().and_then(|ip| ip.parse().ok()).is_some_and(|ip: IpAddr| addresses.contains(&ip))
-    };
     let mut lines = names(network);
-    lines.retain(|line| !is_removed(line));
+    lines.retain(|line| !has_address(line, addresses));
     if lines.is_empty() {
         return stop(network);
     }

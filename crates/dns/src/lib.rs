@@ -24,7 +24,7 @@ use netfilter::GatewayRedirection;
 pub use directory::Directory;
 use directory::{Network, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
-pub use request::{OK, PROGRAM, UNKNOWN_REQUEST};
+pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
 pub use resolver::{close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
@@ -36,13 +36,16 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie of that namespace, if the kernel has cookies.
     netns_cookie: Option<u64>,
+    /// Whether an attachment keeps the sandbox that its ADD has saved.
+    keeps_sandbox: bool,
 }
 
 impl HostDns {
-    /// The server for one call of a plugin. `sandbox` is the path of its network namespace.
+    /// The server for one call of a plugin. `sandbox` is the path of its network namespace. With `keeps_sandbox`, it
+    /// counts only for an attachment that has no other one.
     #[must_use]
-    pub fn new(sandbox: Option<&str>) -> Self {
-        Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None }
+    pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
+        Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
     }
 }
 
@@ -68,6 +71,11 @@ impl DnsServer for HostDns {
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
+            // A repair may reach the same namespace by a process, which can end before the container.
+            let is_kept = |saved: &SandboxFile| {
+                self.keeps_sandbox || saved.cookie.is_some_and(|_| saved.has_same_netns(&sandbox))
+            };
+            let sandbox = directory.read_sandbox(&tag)?.filter(is_kept).unwrap_or(sandbox);
             directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
@@ -75,6 +83,9 @@ impl DnsServer for HostDns {
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
         let DnsEntry { owner, names, .. } = entry;
+        if dnsmasq::serves(&owner.network, &entry.addresses) {
+            return Ok(None);
+        }
         let directory = Directory::unlocked();
         let network = directory.read(&owner.network)?;
         if !network.is_some_and(|network| network.file.contains(entry)) {

@@ -22,6 +22,8 @@ use crate::directory::Directory;
 
 /// The name of the binary.
 pub const PROGRAM: &str = "cnm-resolver";
+/// A request that every resolver answers, and that changes nothing.
+pub const PING: &str = "ready";
 /// The response if all is well.
 pub const OK: &str = "ok";
 /// The prefix of the response to a request that the resolver does not know.

@@ -32,8 +32,6 @@ pub enum Operation {
     Del,
     /// REPAIR of a container that is attached, after the firewall rules of the host were deleted.
     Repair,
-    /// DEL of the other process's container.
-    DelOfOther,
 }
 
 impl Operation {
@@ -203,7 +201,7 @@ impl<P: TestedPlugin> Process<P> {
         let call = Call { kernel: &mut kernel, ipam, owner: &owner(self.container) };
         let result = match self.operation {
             Operation::Add | Operation::AddWithIpamError => self.plugin.add(call, self.prev_result.clone()).map(Some),
-            Operation::Del | Operation::DelOfOther => self.plugin.del(call, None).map(|()| None),
+            Operation::Del => self.plugin.del(call, None).map(|()| None),
             Operation::Repair => self.plugin.repair(call, &self.prev_result).map(|()| None),
         };
         scheduler.end(id, kernel.inner_mut());
@@ -245,12 +243,11 @@ impl<S: TestSetup> Scenario<S> {
 
     fn process(&self, id: usize) -> Process<S::Plugin> {
         let operation = self.operations[id];
-        let target = if operation == Operation::DelOfOther { 1 - id } else { id };
-        let (container, number) = CONTAINERS[target];
+        let (container, number) = CONTAINERS[id];
         let fails = operation == Operation::AddWithIpamError;
         let command = match operation {
             Operation::Add | Operation::AddWithIpamError => Command::Add,
-            Operation::Del | Operation::DelOfOther => Command::Del,
+            Operation::Del => Command::Del,
             Operation::Repair => Command::Check,
         };
         let is_repair = operation == Operation::Repair;
@@ -261,7 +258,7 @@ impl<S: TestSetup> Scenario<S> {
             plugin: self.host.clone().plugin(command, container, command != Command::Del),
             prev_result: if is_repair { self.host.result(container) } else { self.host.prev_result(container) },
             ipam: self.uses_ipam().then_some(FixedIpam { case: self.host.case(), number, fails }),
-            sandbox: self.sandboxes[target],
+            sandbox: self.sandboxes[id],
         }
     }
 
@@ -300,14 +297,11 @@ impl<S: TestSetup> Scenario<S> {
         for (id, (result, _)) in results.into_iter().enumerate() {
             let ((container, number), operation) = (CONTAINERS[id], self.operations[id]);
             let ipam_fails = operation == Operation::AddWithIpamError && self.uses_ipam();
-            let is_deleted = self.operations[1 - id] == Operation::DelOfOther;
             let result = match result {
-                Ok(None) if operation == Operation::Repair && !is_deleted => Ok(Some(self.host.result(container))),
+                Ok(None) if operation == Operation::Repair => Ok(Some(self.host.result(container))),
                 result => result,
             };
             match result {
-                // The container is deleted before it is repaired, or meanwhile.
-                Err(_) if operation == Operation::Repair && is_deleted => {}
                 Err(error) if ipam_fails && error.msg.contains(NO_ADDRESS) && error.details.is_empty() => {}
                 Err(error) => failures.push(format!("{what}: {operation:?} of {container}: {error}")),
                 Ok(_) if ipam_fails => failures.push(format!("{what}: ADD of {container} succeeds without an address")),

@@ -18,6 +18,8 @@ pub(crate) struct FakeIpam<'a> {
     pub(crate) case: &'static Case,
     pub(crate) leases: &'a Leases,
     pub(crate) container: &'a str,
+    /// The last part of the addresses in the result of ADD, if the container is attached.
+    pub(crate) recorded: Option<u8>,
     pub(crate) faults: Faults,
 }
 
@@ -60,6 +62,13 @@ impl Ipam for FakeIpam<'_> {
         self.call("DEL", || {
             self.leases.borrow_mut().remove(self.container);
         })
+    }
+
+    fn repair(&self) -> Option<Result<(), Error>> {
+        let number = self.recorded?;
+        Some(self.call("REPAIR", || {
+            self.leases.borrow_mut().insert(self.container.to_owned(), number);
+        }))
     }
 
     fn check(&self) -> Result<(), Error> {

@@ -120,8 +120,7 @@ macro_rules! common_tests {
 macro_rules! test_driver {
     ($setup:ty, concurrent: $concurrent:expr) => {
         $crate::common_tests!($setup, $concurrent; add_succeeds_while_another_add_fails: Add, AddWithIpamError;
-            the_last_del_succeeds_while_an_add_fails: Del, AddWithIpamError;
-            nothing_is_left_after_del_during_repair: Repair, DelOfOther;);
+            the_last_del_succeeds_while_an_add_fails: Del, AddWithIpamError;);
     };
 }
 

@@ -55,8 +55,10 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
                 }
                 failures.expect_ok(&format!("{what}: CHECK"), host.check(CONTAINER, result));
                 if fault == Fault::Never {
-                    // Without the bridge: another program may have replaced it.
-                    failures.expect_same_state(&what, &attached.after.removable_state(), &host.removable_state());
+                    // Without the bridge: another program may have replaced it, which the alias then says.
+                    let state =
+                        Vec::from_iter(host.removable_state().iter().map(|line| line.replace("foreign:cni0 ", "")));
+                    failures.expect_same_state(&what, &attached.after.removable_state(), &state);
                 }
                 let input = DelInput { netns: true, prev_result: Some(result) };
                 failures.expect_ok(&format!("{what}: DEL"), host.del(CONTAINER, input, Fault::Never).result);

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::net::IpAddr;
 
 use cni::{AddResult, Attachment, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
@@ -212,7 +213,12 @@ impl<S: TestSetup> TestHost<S> {
         self.kernel.select_sandbox(self.containers.get(container).and_then(|one| one.sandbox).filter(|_| netns));
         let faults = Faults::new(fault);
         let mut kernel = FaultyKernel::new(std::mem::take(&mut self.kernel), faults.clone());
-        let ipam = FakeIpam { case: self.case, leases: &self.leases, container, faults: faults.clone() };
+        let result = self.containers.get(container).and_then(|one| one.result.as_ref());
+        let recorded = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
+            IpAddr::V4(address) => address.octets()[3],
+            IpAddr::V6(address) => format!("{:x}", address.segments()[7]).parse().unwrap(),
+        });
+        let ipam = FakeIpam { case: self.case, leases: &self.leases, container, recorded, faults: faults.clone() };
         let ipam = plugin.uses_ipam().then_some(&ipam as &dyn Ipam);
         let result = run(plugin, Call { kernel: &mut kernel, ipam, owner: &owner(container) });
         self.kernel = kernel.into_inner();

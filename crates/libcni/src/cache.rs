@@ -7,13 +7,13 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cni::{Code, Error};
 use ipnet::IpNet;
-use linux::named_netns;
+use model::{Mac, Owner};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use system::file::{self, Access, Durability};
@@ -24,6 +24,9 @@ const KIND: &str = "cniCacheV1";
 /// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take
 /// (Unix time). No plugin gets it.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
+
+/// How long Docker may need from one step of a container's start to the next one.
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Seconds since 1970.
 pub fn unix_time() -> u64 {
@@ -73,17 +76,6 @@ struct FileContent {
     result: Option<Object>,
 }
 
-/// Whether the network namespace of an attachment exists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NetnsState {
-    /// Its path is a network namespace.
-    Exists,
-    /// Its path is none. A process may still be in the namespace.
-    Deleted,
-    /// The file does not contain the path, or the runtime is about to create the namespace.
-    Unknown,
-}
-
 impl Attachment {
     fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
         let content = FileContent {
@@ -128,17 +120,30 @@ impl Attachment {
         })
     }
 
-    /// Whether the network namespace exists.
-    pub fn netns_state(&self) -> NetnsState {
-        if self.netns.is_empty() {
-            NetnsState::Unknown
-        } else if named_netns::is_namespace(Path::new(&self.netns)) {
-            NetnsState::Exists
-        } else if self.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64) > Some(unix_time()) {
-            NetnsState::Unknown
-        } else {
-            NetnsState::Deleted
+    /// The identity of the attachment's objects in the kernel.
+    pub fn owner(&self) -> Owner {
+        Owner::new(&self.network, &self.container_id, &self.ifname)
+    }
+
+    /// The `interfaces` of the result: name, MAC address, and the path of the sandbox, which is empty for the host.
+    pub fn interfaces(&self) -> impl Iterator<Item = (&str, Option<Mac>, &str)> {
+        let list = self.result.as_ref().and_then(|result| result.get("interfaces")?.as_array());
+        list.into_iter().flatten().map(|interface| {
+            let [name, mac, sandbox] =
+                ["name", "mac", "sandbox"].map(|key| interface[key].as_str().unwrap_or_default());
+            (name, mac.parse().ok(), sandbox)
+        })
+    }
+
+    /// A copy whose network namespace has another path, also in the result.
+    #[must_use]
+    pub fn with_netns(&self, path: &str) -> Self {
+        let mut result = self.result.clone();
+        let interfaces = result.as_mut().and_then(|result| result.get_mut("interfaces")?.as_array_mut());
+        for interface in interfaces.into_iter().flatten().filter(|interface| interface["sandbox"] == *self.netns) {
+            interface["sandbox"] = path.into();
         }
+        Self { netns: path.to_owned(), result, ..self.clone() }
     }
 
     /// Whether it is the `lo` of a pod, which containerd attaches to a network of its own.
@@ -311,6 +316,17 @@ impl Cache {
     /// Whether an attachment is still saved.
     pub fn contains(&self, attachment: &Attachment) -> bool {
         self.all_results().iter().any(|directory| directory.join(file_name(attachment)).exists())
+    }
+
+    /// When an attachment was saved.
+    pub fn saved_at(&self, attachment: &Attachment) -> Option<SystemTime> {
+        let modified = |directory: &PathBuf| fs::metadata(directory.join(file_name(attachment))).ok()?.modified().ok();
+        self.all_results().iter().find_map(modified)
+    }
+
+    /// When files were last created or deleted, for each directory.
+    pub fn versions(&self) -> [Option<SystemTime>; 3] {
+        self.all_results().map(|directory| fs::metadata(directory).ok()?.modified().ok())
     }
 
     /// Deletes the empty files that a power failure has left. A new one may be a file that libcni is writing. Ignores

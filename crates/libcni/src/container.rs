@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use cni::{Code, Error};
 use serde_json::Value;
 
-use crate::cache::{Attachment, NetnsState};
+use crate::cache::Attachment;
+use crate::endpoint::{Locator, NetnsState};
 use crate::id::is_prefix_of;
 use crate::sandbox::short_name;
 
@@ -72,8 +73,9 @@ pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<
         matching.extend(attachments.iter().filter(|attachment| ids(attachment).any(|id| is_prefix_of(argument, id))));
     }
 
+    let locator = Locator::default();
     let (existing, others): (Vec<&Attachment>, Vec<&Attachment>) =
-        matching.into_iter().partition(|attachment| attachment.netns_state() == NetnsState::Exists);
+        matching.into_iter().partition(|attachment| locator.netns_state(attachment) == NetnsState::Exists);
     let candidates = if existing.is_empty() { others } else { existing };
 
     let ids: BTreeSet<&str> =

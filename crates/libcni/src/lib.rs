@@ -7,6 +7,7 @@ mod batch;
 pub mod cache;
 pub mod configuration;
 pub mod container;
+pub mod endpoint;
 pub mod id;
 pub mod metadata;
 pub mod parallel;

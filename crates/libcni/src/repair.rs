@@ -1,15 +1,17 @@
 //! Calls CHECK of the plugins for one attachment, and REPAIR of those that find a difference.
+//!
+//! The plugins of cnm are called only for an endpoint with its mark. That they are installed does not mean that the
+//! runtime calls them.
 
-use cni::{Code, Command, Error, HOST_ONLY, REPAIR, Version};
-use linux::Linux;
-use model::{Kernel, LinkName, Netns};
+use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use serde_json::Value;
+use system::lock::lock_endpoint;
 
 use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::plugin_chain::{PluginChain, network_of, parse_result};
+use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
+use crate::plugin_chain::{PluginChain, network_of};
 use crate::runtime::Runtime;
-use crate::sandbox::Sandbox;
 
 /// What is done with an attachment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,56 +36,85 @@ pub struct RepairReport {
     pub differences: Vec<Error>,
     /// What cannot be repaired, and why.
     pub errors: Vec<Error>,
-    /// Whether a plugin may have changed something.
-    pub has_called_repair: bool,
+    /// Whether the runtime is disconnecting the container, or has done so.
+    pub is_disconnected: bool,
 }
 
 /// Checks and repairs an attachment. After the failure of a plugin, it continues with the next one.
 ///
 /// # Errors
-/// If the configuration of the network is unknown, or not valid.
-pub fn repair(runtime: &Runtime, attachment: &Attachment, mode: RepairMode) -> Result<RepairReport, Error> {
+/// If the configuration of the network is unknown or not valid, or if the endpoint does not exist.
+pub fn repair(
+    runtime: &Runtime,
+    locator: &Locator,
+    attachment: &Attachment,
+    mode: RepairMode,
+) -> Result<RepairReport, Error> {
+    let saved = runtime.cache.read_again(attachment);
+    let endpoint = locator.locate(attachment);
+    let mode = match (endpoint.netns_state, endpoint.link_state) {
+        (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
+        (_, LinkState::Missing) => {
+            return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
+        }
+        (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
+        // The namespace may be that of another container.
+        (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
+        _ => mode,
+    };
+
     let mut network = network_of(runtime, attachment)?;
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
     if report.not_checked.is_some() {
         return Ok(report);
     }
 
-    let chain = PluginChain::new(runtime, &network, attachment)?;
+    let located = attachment.with_netns(&endpoint.netns);
+    let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
-    // Whether the driver has found the endpoint.
-    let mut is_connected = false;
-    for (index, plugin) in network.plugins.iter().enumerate() {
+    // Without a link, nothing proves that a process is still that of the container.
+    let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
+    let mut lock = None;
+    for plugin in &network.plugins {
         let mut request = chain.request(plugin, result.as_ref());
-        if mode == RepairMode::HostOnly {
-            if !runtime.is_own_plugin(&plugin.kind) {
-                continue;
-            }
-            request[HOST_ONLY] = true.into();
+        let is_own = runtime.is_own_plugin(&plugin.kind);
+        if is_own && endpoint.link_state == LinkState::Foreign {
+            report.not_checked = Some(reason_for_foreign(attachment).into());
+            continue;
+        }
+        if is_own {
+            request[OWN_IPAM_ONLY] = true.into();
+            request[HOST_ONLY] = (mode == RepairMode::HostOnly).into();
+        } else if mode == RepairMode::HostOnly {
+            continue;
         }
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
         if mode == RepairMode::DryRun {
             report.differences.extend(difference);
+        } else if !is_proved {
+            report.errors.extend(difference);
         } else if difference.is_some() || mode == RepairMode::Everything {
-            // The ports and names of an endpoint that is gone must not come back.
-            if index > 0 && !is_connected && !has_links(attachment, network.known_version()?) {
-                break;
+            if lock.is_none() {
+                // The driver's DEL waits for the lock, and then removes what was restored. It may have come first.
+                lock = Some(lock_endpoint(&attachment.owner())?);
+                let is_same = locator.locate(attachment).link_state == endpoint.link_state;
+                if !is_same || runtime.cache.read_again(attachment) != saved {
+                    return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
+                }
             }
-            report.has_called_repair = true;
             match repair_plugin(&chain, plugin, &request, difference) {
                 Ok(difference) => report.differences.extend(difference),
                 Err(error) => report.errors.push(error),
             }
         }
-
-        if report.errors.last().is_some_and(|error| error.code == Code::UnknownContainer) {
-            // A DEL is running.
-            break;
-        }
-        is_connected |= index == 0 && report.errors.is_empty();
     }
     Ok(report)
+}
+
+/// Why the plugins of cnm are not called for an endpoint without a mark.
+fn reason_for_foreign(attachment: &Attachment) -> &'static str {
+    if attachment.result.is_none() { "its ADD has not ended" } else { "another project's plugin has connected it" }
 }
 
 /// Returns why a network cannot be checked. CHECK exists since CNI 0.4.0, whose results are those of 0.3. So the
@@ -120,16 +151,4 @@ fn repair_plugin(
         }
         (Err(error), _) => Err(error),
     }
-}
-
-/// Whether the interface in the sandbox exists, and its other end on the host. The path of a deleted sandbox may lead
-/// to a new one.
-fn has_links(attachment: &Attachment, version: Version) -> bool {
-    let result = attachment.result.as_ref().and_then(|result| parse_result(result, version).ok()).unwrap_or_default();
-    let mut veths =
-        result.interfaces.into_iter().filter(|link| link.sandbox.is_empty() && link.name.starts_with("veth"));
-    let exists = |name| Linux::open(None).and_then(|mut host| host.link(Netns::Host, &LinkName::Name(name)));
-
-    Sandbox::at(&attachment.netns).has_interface(&attachment.ifname).unwrap_or(false)
-        && veths.all(|link| matches!(exists(link.name), Ok(Some(_))))
 }

@@ -6,14 +6,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use cni::{Code, Command, Error};
 use model::LockMode;
 use plugin::delegate;
 use serde_json::Value;
 use system::lock::{self, lock_file};
-use system::process::{Call, Limits, is_root, run};
+use system::process::is_root;
 
 use crate::batch::Batch;
 use crate::cache::{Attachment, Cache};
@@ -22,9 +21,7 @@ use crate::configuration::Plugin;
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
 /// The default of `CNI_PATH`: where containerd, podman, nerdctl and the packages of Debian have plugins.
-const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
-/// Timeout for a plugin that lists its keys. Some plugins do not know `--keys` and wait for something else.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+pub const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
 
 /// The directories of configurations, plugins and results.
 #[derive(Debug, Clone)]
@@ -143,16 +140,7 @@ impl Runtime {
     }
 
     fn ask_for_keys(&self, kind: &str) -> Option<Vec<String>> {
-        let program = delegate::find(&self.path, kind).ok()?;
-        let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
-        // With CNI variables, a plugin that does not know `--keys` would execute a command.
-        let variables = ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"]
-            .map(|name| (name, ""));
-        let call = Call { arguments: &["--keys"], variables: &variables, limits, ..Call::new(&program) };
-        let output = run(&call).ok().filter(|output| output.status.success())?;
-        let keys: Vec<String> = String::from_utf8(output.stdout).ok()?.lines().map(str::to_owned).collect();
-        let is_key = |key: &String| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-        (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
+        delegate::ask_for_keys(&delegate::find(&self.path, kind).ok()?)
     }
 
     /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the

@@ -71,7 +71,8 @@ impl<D: Driver> Attachment<'_, D> {
         if let Some(link) = self.link {
             // Set before the first firewall rule exists: DEL learns from the addresses which rules there can be.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            let alias = owner.alias_with_name(&addresses, join.name.as_deref());
+            let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
+            let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
         }
         let link_resources = match join.mac {

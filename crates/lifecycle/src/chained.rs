@@ -30,7 +30,7 @@ pub fn add_chained<C: Chained>(
     let intents = firewall::intents(&adjustment.endpoint);
 
     let outcome = apply(kernel, owner, adjustment, &intents);
-    outcome.map_err(|cause| after_cleanup(cause, delete(plugin, kernel, owner, &intents, &[])))
+    outcome.map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(owner), kernel, owner, &intents, &[])))
 }
 
 /// Creates what a plugin has described, and returns its result. `intents` are the firewall's part.
@@ -70,22 +70,30 @@ pub fn del_chained<C: Chained>(
     // A result that the plugin cannot use is as good as none.
     let adjustment = previous.and_then(|previous| plugin.adjust(owner, previous, &RefCell::new(host)).ok());
     let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
-    delete(plugin, kernel, owner, &intents, &addresses)
+    delete(&plugin.cleanups(owner), kernel, owner, &intents, &addresses)
 }
 
-fn delete<C: Chained>(
-    plugin: &C,
+/// Removes objects of chained plugins without their configurations.
+///
+/// # Errors
+/// Everything that could not be removed.
+pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+    delete(cleanups, kernel, owner, &[], &[])
+}
+
+fn delete(
+    cleanups: &[Cleanup],
     kernel: &mut dyn Kernel,
     owner: &Owner,
     intents: &[Intent],
     addresses: &[IpAddr],
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    for cleanup in plugin.cleanups(owner) {
+    for cleanup in cleanups {
         match cleanup {
-            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(plugin, owner, Some(intents))),
+            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, owner, Some(intents))),
             Cleanup::Tuning(directory) => {
-                tuning::restore(kernel, owner, &directory);
+                tuning::restore(kernel, owner, directory);
                 // Ignore errors, like `restore`: they would keep the rest of the chain from being detached.
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
@@ -93,7 +101,7 @@ fn delete<C: Chained>(
             Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove(owner, addresses))),
             Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, owner)),
             Cleanup::IngressTarget => failures.add(ingress_target::delete(kernel, owner)),
-            Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, owner, &name)),
+            Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, owner, name)),
         }
     }
     failures.into_result()

@@ -19,7 +19,7 @@ pub trait Ipam {
     fn is_dhcp(&self) -> bool {
         false
     }
-    /// Lets a DHCP client ask for the recorded address again. `None` if the plugin has no such command.
+    /// Reserves the recorded addresses again, and never releases one. `None` if the plugin has no such command.
     fn repair(&self) -> Option<Result<(), Error>> {
         None
     }

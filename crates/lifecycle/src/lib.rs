@@ -40,8 +40,9 @@ mod upgrade;
 mod verbs;
 mod veth;
 
-pub use chained::{add_chained, check_chained, del_chained, gc_chained, repair_chained};
+pub use chained::{add_chained, check_chained, clean_up, del_chained, gc_chained, repair_chained};
 pub use connected::connected_endpoints;
+pub use endpoint::on_host::is_reference_name;
 pub use errors::Failures;
 pub use ipam::Ipam;
 pub use resources::ip_forwarding::enable_forwarding;

@@ -1,19 +1,18 @@
 //! REPAIR: restores what CHECK finds missing or different, for an attachment that stays connected.
 //!
 //! Each object is compared first, and only objects that differ are changed. So connections that work are not
-//! interrupted.
+//! interrupted. Nothing is deleted or released. The caller holds the endpoint's lock, so no DEL runs at the same time.
 
 use cni::{AddResult, Code, Error, Interface, Request};
 use model::{
-    Driver, Endpoint, HostLock, Intent, Join, Kernel, LinkKind, LinkSpec, LockMode, LockableKernel, Mac, Netns,
+    Driver, Endpoint, HostLock, Intent, Join, Kernel, Link, LinkKind, LinkSpec, LockMode, LockableKernel, Mac, Netns,
     Network, Owner, OwnerTag, SharedResource, leaving_group,
 };
 
-use crate::del;
 use crate::endpoint::{in_sandbox, on_host};
-use crate::errors::{DRIFT, after_cleanup};
+use crate::errors::drift;
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
-use crate::resources::{self, firewall, route};
+use crate::resources::{self, firewall, link, route};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Scope, Verbs};
 
@@ -36,12 +35,12 @@ impl<D: Driver> Verbs<'_, D> {
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
-            .check_exists(kernel)?;
+        let link =
+            Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }.find(kernel)?;
 
         let leased = match ipam {
-            Some(ipam) if ipam.is_dhcp() => restore_lease(ipam, previous, scope),
-            Some(ipam) => Ok(reserve_addresses(ipam, previous)?),
+            Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
+            Some(ipam) => Ok(restore_lease(ipam)?),
             None => Ok(()),
         };
         // Without a lease, the sandbox must not get the address. The way to the server may be what needs the repair.
@@ -50,14 +49,7 @@ impl<D: Driver> Verbs<'_, D> {
         scope.limit(&mut join.endpoint);
 
         let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
-        let outcome = attached.repair(kernel, driver.network()).and(leased);
-        match attached.check_exists(kernel) {
-            // A DEL at the same time may have deleted objects before they were restored.
-            Err(cause) if [DRIFT, Code::UnknownContainer].contains(&cause.code) => {
-                Err(after_cleanup(cause, del::undo(driver, kernel, ipam, owner, None)))
-            }
-            checked => outcome.and(checked),
-        }
+        attached.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(leased)
     }
 }
 
@@ -75,18 +67,20 @@ struct Attached<'a> {
 }
 
 impl Attached<'_> {
-    /// Restores everything in the order of ADD.
-    fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network) -> Result<(), Error> {
+    /// Restores everything in the order of ADD. `alias` is that of the endpoint's link.
+    fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
         let Self { owner, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
 
         // With the lock, the DEL of another endpoint cannot delete links that were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
+        let foreign = link::foreign_links(session, &network.resources, alias)?;
+        link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        let port = self.repair_link(session, owner.alias_with_name(&addresses, join.name.as_deref()))?;
+        let port = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
         let (mut link_resources, mut lease_resources) = (endpoint.resources.clone(), join.endpoint.clone());
@@ -108,9 +102,10 @@ impl Attached<'_> {
         resources::repair_all(session, &lease_resources)
     }
 
-    /// Fails with [`DRIFT`] if the link does not exist, and with [`Code::UnknownContainer`] if DEL is deleting it.
-    fn check_exists(&self, kernel: &mut dyn Kernel) -> Result<(), Error> {
-        let Some(spec) = &self.endpoint.link else { return Ok(()) };
+    /// The endpoint's link, if the driver has one. Fails if it is missing, if a DEL has begun to delete it, or if the
+    /// sandbox is that of another container.
+    fn find(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
+        let Some(spec) = &self.endpoint.link else { return Ok(None) };
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
         let link = match spec.netns {
@@ -122,7 +117,17 @@ impl Attached<'_> {
             let msg = format!("{} of {} is being disconnected", self.owner.ifname, self.owner.container);
             return Err(Error::new(Code::UnknownContainer, msg));
         }
-        Ok(())
+
+        let is_in_sandbox = match (spec.netns, OwnerTag::read(&link.alias)) {
+            (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
+            (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
+            // The reference plugins set no alias.
+            (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
+        };
+        if !is_in_sandbox {
+            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the link of this attachment"));
+        }
+        Ok(Some(link))
     }
 
     /// Lets bridges that have to be created again have the MAC address of the result: the containers remember it.
@@ -173,29 +178,7 @@ impl Attached<'_> {
     }
 }
 
-/// Gets the DHCP lease of an attachment again, if it has none. With [`Scope::Host`], it does not wait for a server.
-fn restore_lease(ipam: &dyn Ipam, previous: &AddResult, scope: Scope) -> Result<(), Error> {
-    let Err(difference) = ipam.check() else { return Ok(()) };
-    match ipam.repair() {
-        Some(outcome) => outcome,
-        None if scope == Scope::Host => Err(difference),
-        None => reserve_addresses(ipam, previous),
-    }
-}
-
 /// Reserves the addresses of an attachment again, if they are not reserved any more.
-fn reserve_addresses(ipam: &dyn Ipam, previous: &AddResult) -> Result<(), Error> {
-    if ipam.check().is_ok() {
-        return Ok(());
-    }
-
-    // If it has an error for another reason, ADD has it, too.
-    let lease = ipam.add()?;
-    for address in previous.ips.iter().map(|ip| ip.address.addr()) {
-        if lease.ips.iter().all(|ip| ip.address.addr() != address) {
-            let cause = Error::new(Code::TryAgain, format!("the address {address} cannot be reserved again"));
-            return Err(after_cleanup(cause, ipam.del()));
-        }
-    }
-    Ok(())
+fn restore_lease(ipam: &dyn Ipam) -> Result<(), Error> {
+    ipam.check().or_else(|difference| ipam.repair().unwrap_or(Err(difference)))
 }

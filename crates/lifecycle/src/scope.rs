@@ -29,7 +29,6 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::Unreachable(_)
         | Resource::Tuning(_)
         | Resource::SourceRouting(_)
-        | Resource::IngressTarget(_)
         | Resource::VrfPort(_)
         | Resource::OnlyLoopbackLink
         | Resource::OnlyLoopbackAddresses => true,
@@ -38,7 +37,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::Vlans { .. }
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
-        | Resource::Shaping(_)
-        | Resource::Dns(_) => false,
+        | Resource::Shaping(_) => false,
+        // They have tables of their own in the sandbox, which only a flush of its firewall deletes.
+        Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

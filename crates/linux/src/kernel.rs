@@ -51,6 +51,16 @@ impl Linux {
         self.dns_server = Some(Box::new(server));
         self
     }
+
+    /// Gives the sandbox's namespace an id on the host, if it has none.
+    ///
+    /// # Errors
+    /// If there is no sandbox.
+    pub fn assign_sandbox_id(&mut self) -> Result<(), KernelError> {
+        let sandbox = self.sockets.sandbox_fd()?;
+        // Ignore the answer: the kernel refuses the request if the sandbox has an id.
+        self.sockets.send(Netns::Host, "give the sandbox an id", |batch| netns_id::assign(batch, sandbox)).map(drop)
+    }
 }
 
 impl fmt::Debug for Linux {

@@ -7,13 +7,14 @@ use model::Link;
 use netlink::{Message, Netlink, read_u32};
 use nix::libc::{
     ENOBUFS, IFF_UP, RT_SCOPE_LINK, RT_TABLE_LOCAL, RTA_OIF, RTM_DELADDR, RTM_DELLINK, RTM_DELROUTE, RTM_DELRULE,
-    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNETCONF, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV4_ROUTE,
-    RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV6_RULE, RTNLGRP_LINK,
-    RTPROT_KERNEL,
+    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNETCONF, RTM_NEWRULE, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF,
+    RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF, RTNLGRP_IPV6_ROUTE,
+    RTNLGRP_IPV6_RULE, RTNLGRP_LINK, RTPROT_KERNEL,
 };
 
 use crate::link::parse_link;
 use crate::rtnetlink::AF_BRIDGE;
+use crate::rule;
 
 /// Length of `struct rtmsg`.
 const ROUTE_HEADER: usize = 12;
@@ -33,7 +34,7 @@ pub enum HostChange {
     LinkDegraded(u32),
     /// A link came up or got an address.
     LinkImproved,
-    /// A policy routing rule was deleted.
+    /// A policy routing rule of cnm or of the kernel was deleted.
     RuleDeleted,
     /// Forwarding was switched off for all interfaces.
     ForwardingDisabled,
@@ -107,6 +108,8 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         // `ifi_change` has the flags that have changed, `ifi_flags` their values.
         RTM_NEWLINK if !has_up_flag(12) => None,
         RTM_NEWLINK if has_up_flag(8) => Some(HostChange::LinkImproved),
+        // All flags of a new link have changed.
+        RTM_NEWLINK if number_at(12) == Some(u32::MAX) => None,
         RTM_NEWLINK => number_at(4).map(HostChange::LinkDegraded),
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(3) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
@@ -115,7 +118,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         RTM_DELROUTE if matches!(message.payload.get(4..6), Some(&[table, RTPROT_KERNEL]) if table != RT_TABLE_LOCAL) => {
             message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
         }
-        RTM_DELRULE => Some(HostChange::RuleDeleted),
+        RTM_DELRULE => rule::parse(&Message { kind: RTM_NEWRULE, ..*message }).map(|_| HostChange::RuleDeleted),
         RTM_NEWNETCONF => {
             let value = |attribute| message.attributes(NETCONF_HEADER).find(attribute).map(read_u32);
             let is_off = value(NETCONFA_IFINDEX) == Some(NETCONFA_IFINDEX_ALL) && value(NETCONFA_FORWARDING) == Some(0);

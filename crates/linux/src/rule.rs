@@ -69,7 +69,7 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
 }
 
 /// Parses a rule. `None` if another program has created it.
-fn parse(message: &Message<'_>) -> Option<RoutingRule> {
+pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let unspecified = match header[0] {
         AF_INET => IpAddr::from(Ipv4Addr::UNSPECIFIED),

@@ -16,6 +16,9 @@ const ROUTE_METRICS: u32 = 1 << 30;
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
 const ALIAS: usize = 255;
 
+/// What stands before the name of a foreign link in [`Owner::full_alias`].
+const FOREIGN: &str = "foreign:";
+
 /// The link group (`IFLA_GROUP`) of the endpoints of `network`.
 ///
 /// It is at least 2^30, so that it is not the kernel's default group 0. It is below 2^31, because some tools print
@@ -161,16 +164,18 @@ impl Owner {
     /// DEL reads the addresses from it if the runtime does not pass prevResult, and [`Owner::of_alias`] the names.
     #[must_use]
     pub fn alias(&self, addresses: &[IpNet]) -> String {
-        self.alias_with_name(addresses, None)
+        self.full_alias(addresses, None, &[])
     }
 
-    /// Like [`Owner::alias`], with the container's name at the end.
+    /// Like [`Owner::alias`], with the container's name at the end. After the tag, it lists the `foreign` links: those
+    /// of the network that another program has created. When one is deleted, nothing else says so.
     #[must_use]
-    pub fn alias_with_name(&self, addresses: &[IpNet], name: Option<&str>) -> String {
+    pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let alias = |list: &str| {
-            format!("cnm {} [{list}] net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container)
-        };
+        let foreign: String = foreign.iter().flat_map(|link| [FOREIGN, link, " "]).collect();
+        let Self { network, container, ifname } = self;
+        let alias =
+            |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
         let mut text = alias(&list.join(","));
         if text.len() > ALIAS {
             // DEL works without the addresses, but `cnm prune` must know the container.
@@ -301,6 +306,11 @@ impl OwnerTag {
         hex_of_sha512(network, 16)
     }
 
+    /// Reads the names of the foreign links from an alias made by [`Owner::full_alias`].
+    pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
+        alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN))
+    }
+
     /// Reads the addresses from an alias made by [`Owner::alias`].
     #[must_use]
     pub fn addresses(alias: &str) -> Vec<IpNet> {
@@ -321,6 +331,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn foreign_links_hide_nothing_else_of_an_alias() {
+        let (owner, addresses) = (Owner::new("web", "one", "eth0"), ["10.0.0.2/8".parse().unwrap()]);
+        let foreign = ["br0".to_owned(), "[a],b".to_owned()];
+        let alias = owner.full_alias(&addresses, Some("foreign:name"), &foreign);
+        assert_eq!(Vec::from_iter(OwnerTag::foreign_links(&alias)), foreign);
+        assert_eq!((OwnerTag::addresses(&alias), Owner::of_alias(&alias)), (addresses.to_vec(), Some(owner.clone())));
+        assert_eq!(OwnerTag::foreign_links(&owner.alias(&addresses)).count(), 0);
+    }
+
+    #[test]
     fn chains_and_comments_are_those_of_the_reference_plugins() {
         let owner = Owner::new("web", "c0ffee", "eth0");
         assert_eq!(owner.masquerade_chain(), "CNI-6fa081a84f4feb16e3c81d3f");
@@ -333,7 +353,7 @@ mod tests {
         let owner = Owner::new("ä".repeat(200), "x".repeat(255), "eth0");
         assert_eq!(owner.host_link().len(), 15);
         assert!(owner.comment().len() <= 128);
-        assert!(owner.alias_with_name(&["10.0.0.1/8".parse().unwrap()], Some(&owner.container)).len() <= 255);
+        assert!(owner.full_alias(&["10.0.0.1/8".parse().unwrap()], Some(&owner.container), &[]).len() <= 255);
         assert!(Owner::network_alias(&owner.network).len() <= 255);
         assert_ne!(network_group("a"), 0);
         for network in ["a", "b", "web"] {
@@ -362,7 +382,7 @@ mod tests {
         for count in 0..9 {
             let addresses = vec!["fd00:1111:2222:3333:4444:5555:6666:7777/64".parse().unwrap(); count];
             for name in [None, Some("one"), Some(owner.container.as_str())] {
-                let alias = owner.alias_with_name(&addresses, name);
+                let alias = owner.full_alias(&addresses, name, &[]);
                 assert_eq!(Owner::of_alias(&alias).as_ref(), Some(&owner), "{alias}");
             }
         }

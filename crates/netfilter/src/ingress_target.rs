@@ -10,9 +10,11 @@ use crate::wire::{Expression, Hook, Nft, Question, Rule, Step, Table, TableFamil
 /// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its
 /// own.
 fn table(link: &str) -> Table {
-    Table::read(TableFamily::Inet, format!("cnm-ingress-{link}"))
+    Table::read(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
 }
 
+/// The beginning of the names of the tables.
+pub(crate) const TABLE_PREFIX: &str = "cnm-ingress-";
 const CHAIN: &str = "redirect-ingress";
 
 /// Creates the rules in the network namespace of the calling thread. Without addresses, it deletes them.

@@ -14,6 +14,7 @@ mod monitor;
 mod nftables;
 mod notifications;
 mod redirection;
+mod sandbox_monitor;
 mod socket;
 #[cfg(test)]
 mod testing;
@@ -28,4 +29,5 @@ pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use notifications::{NFTABLES_GROUP, concerns_published_ports};
+pub use sandbox_monitor::{SandboxChange, SandboxMonitor};
 pub use wire::cache::cache_lists;

@@ -1,15 +1,16 @@
 //! Sends messages to the kernel, and receives its answers and events.
 
 use std::io;
+use std::os::fd::AsRawFd;
 
 use netlink_sys::{Socket, SocketAddr, protocols};
 use nix::libc;
-use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, SndBufForce};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt};
 
 use crate::batch::Batch;
 use crate::flags;
-use crate::message::{Message, Refusal, acknowledgement, messages};
+use crate::message::{Message, Refusal, acknowledgement, messages, read_u32};
 
 /// `NETLINK_ROUTE`.
 pub const ROUTE: isize = protocols::NETLINK_ROUTE;
@@ -131,6 +132,21 @@ impl Netlink {
         };
         let _ = messages(datagram).all(&mut each);
         Ok(true)
+    }
+
+    /// The id of the network namespace from which the next notification comes, on a socket with
+    /// `NETLINK_LISTEN_ALL_NSID`. `None` if it has no id.
+    ///
+    /// # Errors
+    /// `WouldBlock` if none has arrived. `ENOBUFS` if the kernel has dropped notifications.
+    pub fn next_netns_id(&self) -> io::Result<Option<i32>> {
+        let mut control = nix::cmsg_space!(i32);
+        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK;
+        let received = recvmsg::<()>(self.socket.as_raw_fd(), &mut [], Some(&mut control), flags)?;
+        Ok(received.cmsgs()?.find_map(|message| match message {
+            ControlMessageOwned::Unknown(message) => Some(read_u32(&message.data_bytes).cast_signed()),
+            _ => None,
+        }))
     }
 
     /// Sends a batch and returns one answer for each message, in order. All messages must have [`flags::ACK`].

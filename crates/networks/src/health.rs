@@ -5,9 +5,10 @@ use std::path::Path;
 use agent_protocol::status::{Host, Status};
 use agent_protocol::{CONFIG_FILE, Vni};
 use cni::Error;
-use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container;
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
@@ -20,7 +21,7 @@ use system::{progress, running};
 
 use crate::cluster::{agent, definitions};
 use crate::create::adopt;
-use crate::daemon_socket::{Listener, on_demand_daemons};
+use crate::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 use crate::properties::driver;
 use crate::repair::{Outcome, repair_attachments};
 use crate::{readiness, store};
@@ -159,9 +160,10 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 
 /// One problem for the containers of a network that differ from their configuration.
 fn container_problems(runtime: &Runtime, network: &str, containers: &[Attachment], all: &[Attachment]) -> Vec<Problem> {
+    let locator = Locator::default();
     // Without a result, ADD has not ended.
     let is_running =
-        |attachment: &&Attachment| attachment.result.is_some() && attachment.netns_state() == NetnsState::Exists;
+        |attachment: &&Attachment| attachment.result.is_some() && locator.netns_state(attachment) == NetnsState::Exists;
     let running: Vec<Attachment> = containers.iter().filter(is_running).cloned().collect();
     let outcomes = running.iter().zip(repair_attachments(runtime, &running, all, RepairMode::DryRun));
     let mut broken = outcomes.filter_map(|(attachment, outcome)| match outcome {
@@ -235,7 +237,7 @@ impl Report {
 
     /// Adds the other daemons. If a container lacks its resolver or its lease, its CHECK reports that.
     fn add_daemons(&mut self, networks: &[NetworkConfig]) {
-        for (name, socket) in on_demand_daemons() {
+        for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {
             let state = match Listener::at(&socket) {
                 Listener::Running(_) => "running",
                 Listener::Killed => "stopped",

@@ -7,6 +7,7 @@ use cni::json::Node;
 use cni::{Code, Command, Error, Version};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
+use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{attach, detach, join_errors};
 use libcni::repair::{RepairMode, repair};
@@ -84,8 +85,8 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let joined = attach(runtime, network, &attachment, false).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
         // ADD takes for granted that the rules in the tables of others exist, if those of cnm do.
-        let errors =
-            repair(runtime, &attachment, RepairMode::HostOnly).map_or_else(|error| vec![error], |report| report.errors);
+        let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
+            .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
     });
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))

@@ -26,7 +26,7 @@
 //! | [`error`] | the error of a new network |
 //! | [`privileges`] | checks that the user is root |
 //! | [`readable`] | JSON with its keys in the usual order |
-//! | `daemon_socket` | whether a daemon runs |
+//! | `daemon_socket` | whether a daemon runs and answers |
 //! | `misspelling` | the word that was probably meant |
 
 pub mod cluster;

@@ -18,11 +18,12 @@ use crate::delegate::refuse_to_be_ipam;
 /// Opens the kernel and parses the configuration with `parse`. `kind` is the plugin's type.
 pub(crate) fn open<T>(
     kind: &str,
+    request: &Request,
     sandbox: Option<Sandbox>,
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(kind)?;
-    let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path));
+    let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);
     let preferred_backend = || shared.borrow_mut().firewall().preferred();

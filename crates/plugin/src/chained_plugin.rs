@@ -7,7 +7,7 @@ use lifecycle::{Failures, add_chained, check_chained, check_needs, del_chained, 
 use linux::{Linux, Sandbox};
 use model::{Chained, Isolation};
 
-use crate::call;
+use crate::{call, repaired};
 
 /// The CNI plugin for a [`Chained`]. For each verb it opens the sandbox, reads `prevResult` and calls `lifecycle`.
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
@@ -27,7 +27,7 @@ impl<C: Chained> Default for ChainedPlugin<C> {
 }
 
 fn open<C: Chained>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, C), Error> {
-    call::open(C::TYPE, sandbox, |context| C::parse(request, context))
+    call::open(C::TYPE, request, sandbox, |context| C::parse(request, context))
 }
 
 /// Reads `prevResult`, which ADD and CHECK need.
@@ -80,7 +80,9 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        repair_chained(&plugin, &mut linux, &call::owner(request), previous, call::scope(request))
+        let owner = call::owner(request);
+        repaired::record(&owner, &plugin.cleanups(&owner))?;
+        repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {

@@ -9,11 +9,12 @@ use std::fs::{self, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cni::json::{Json, Node};
 use cni::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
-use system::process::{Call, own_path, run};
+use system::process::{Call, Limits, own_path, run};
 
 /// Finds the executable of a plugin: the first file `kind` in the directories of `path` (separated by `:`, like
 /// `CNI_PATH`).
@@ -76,6 +77,23 @@ pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Resu
     }
 }
 
+/// Timeout for a plugin that lists its keys. Some plugins do not know `--keys` and wait for something else.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The configuration keys that a plugin supports. Only the plugins of cnm list them.
+#[must_use]
+pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
+    let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
+    // With CNI variables, a plugin that does not know `--keys` would execute a command.
+    let variables =
+        ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"].map(|name| (name, ""));
+    let call = Call { arguments: &["--keys"], variables: &variables, limits, ..Call::new(program) };
+    let output = run(&call).ok().filter(|output| output.status.success())?;
+    let keys: Vec<String> = String::from_utf8(output.stdout).ok()?.lines().map(str::to_owned).collect();
+    let is_key = |key: &String| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
+    (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
+}
+
 /// Environment variable that is set for delegates. A network plugin refuses to run as a delegate: if a configuration
 /// names it as its own IPAM plugin, it would execute itself without end.
 const DELEGATED: &str = "CNM_DELEGATED";
@@ -96,6 +114,8 @@ pub(crate) struct Delegate<'a> {
     program: PathBuf,
     /// The plugin, if it is in the executable of this process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
+    /// Whether cnm has a plugin of this name.
+    has_own_name: bool,
     request: Cow<'a, Request>,
 }
 
@@ -113,12 +133,14 @@ impl<'a> Delegate<'a> {
         built_in: &[&'a (dyn Plugin + Sync)],
     ) -> Result<Self, Error> {
         let (program, found) = find_with_metadata(&request.path, kind)?;
-        let built_in = built_in
-            .iter()
-            .copied()
-            .find(|plugin| plugin.name() == kind.strip_suffix("-ipam").unwrap_or(kind))
-            .filter(|_| is_own_executable(&found));
-        Ok(Self { program, built_in, request })
+        let own = built_in.iter().copied().find(|plugin| plugin.name() == kind.strip_suffix("-ipam").unwrap_or(kind));
+        let built_in = own.filter(|_| is_own_executable(&found));
+        Ok(Self { program, built_in, has_own_name: own.is_some(), request })
+    }
+
+    /// Whether it is a plugin of cnm.
+    pub(crate) fn is_own(&self) -> bool {
+        self.built_in.is_some() || (self.has_own_name && ask_for_keys(&self.program).is_some())
     }
 
     /// Calls a verb that has no result. `call` calls it for a plugin in this executable.
@@ -189,7 +211,7 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // The answers of the reference plugin, and of the daemon of 22bfaad.
+        // The answers of plugins without the command, and of the daemon of 22bfaad.
         let is_unknown = |error: &Error| error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR);
         (!outcome.as_ref().is_err_and(is_unknown)).then_some(outcome)
     }

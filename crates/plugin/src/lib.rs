@@ -8,6 +8,7 @@ mod call;
 mod chained_plugin;
 pub mod delegate;
 mod network_plugin;
+mod repaired;
 mod serve;
 
 pub use batch::BATCH_ARGUMENT;

@@ -6,10 +6,11 @@ use std::marker::PhantomData;
 use cni::{AddResult, Attachment, Error, Plugin, Request};
 use lifecycle::{Failures, Ipam, Verbs};
 use linux::{Linux, Sandbox};
-use model::Driver;
+use model::{Driver, Mac};
+use system::lock::lock_endpoint;
 
-use crate::call;
 use crate::delegate::Delegate;
+use crate::{call, repaired};
 
 /// The CNI plugin for a [`Driver`]. For each verb it opens the sandbox, finds the IPAM plugin and calls `lifecycle`.
 pub struct NetworkPlugin<D> {
@@ -34,11 +35,16 @@ impl<D: Driver> NetworkPlugin<D> {
         };
         Delegate::find(request, kind, self.built_in_ipam).map(Some)
     }
+
+    /// Like [`Self::ipam`], but `None` for the plugin of another project if the request says so.
+    fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
+        Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_own()))
+    }
 }
 
 /// Opens the kernel and parses the configuration.
 fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, D), Error> {
-    call::open(D::TYPE, sandbox, |context| D::parse(request, context))
+    call::open(D::TYPE, request, sandbox, |context| D::parse(request, context))
 }
 
 /// Reads a configuration as the plugin does, without calling it. ADD asks `overlay-agent` for this host's part of an
@@ -81,11 +87,17 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let mut failures = Failures::default();
         failures.add(opened);
 
+        let owner = call::owner(request);
+        let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
+        // Ignore an error: a repair that hangs must not keep a container from being removed.
+        let _lock = has_link.then(|| lock_endpoint(&owner));
+        failures.add(repaired::clean_up(&mut linux, &owner));
+
         let previous = request.prev_result().unwrap_or_default();
         // If the IPAM plugin is missing, everything else is deleted nevertheless.
         let ipam = self.ipam(&driver, request);
         let usable = ipam.as_ref().ok().and_then(Option::as_ref);
-        failures.add(verbs(&driver, usable).del(&mut linux, &call::owner(request), previous.as_ref()));
+        failures.add(verbs(&driver, usable).del(&mut linux, &owner, previous.as_ref()));
         failures.add(ipam.map(drop));
         failures.into_result()
     }
@@ -93,7 +105,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn check(&self, request: &Request) -> Result<(), Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
-        let ipam = self.ipam(&driver, request)?;
+        let ipam = self.permitted_ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_scope(call::scope(request));
         verbs.check(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
@@ -102,26 +114,24 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
-
-        let previous = request.prev_result()?;
-        let addresses: Vec<_> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address).collect();
-        let ipam_request = request.with_requested_addresses(&addresses)?;
-        let ipam = self.ipam(&driver, &ipam_request)?;
-
+        let ipam = self.ipam(&driver, request)?.filter(Delegate::is_own);
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));
-        verbs.repair(&mut linux, &call::owner(request), path, previous.as_ref())
+        verbs.repair(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
         let (mut linux, driver) = open::<D>(request, None)?;
-        let ipam = self.ipam(&driver, request)?;
-        verbs(&driver, ipam.as_ref()).gc(&mut linux, &request.network, valid)
+        let ipam = self.permitted_ipam(&driver, request)?;
+        let mut failures = Failures::default();
+        failures.add(repaired::clean_up_invalid(&mut linux, &request.network, valid));
+        failures.add(verbs(&driver, ipam.as_ref()).gc(&mut linux, &request.network, valid));
+        failures.into_result()
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let (mut linux, driver) = open::<D>(request, None).map_err(call::unavailable)?;
-        let ipam = self.ipam(&driver, request).map_err(call::unavailable)?;
+        let ipam = self.permitted_ipam(&driver, request).map_err(call::unavailable)?;
         verbs(&driver, ipam.as_ref()).status(&mut linux, call::problems(request))
     }
 }

@@ -3,10 +3,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use model::{KernelError, LockMode, network_group};
+use model::{KernelError, LockMode, Owner, network_group};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigEvent, SigHandler, SigSet, SigevNotify, Signal, sigaction};
@@ -20,7 +21,8 @@ const HOST_LOCK: &str = "/run/cnm.lock";
 /// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
 const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to
-/// it. Each network has one byte, which is locked, and so has each member of a zone of firewalld.
+/// it. Each network has one byte, which is locked, and so have each member of a zone of firewalld and each
+/// endpoint.
 const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -31,6 +33,8 @@ const OTHER_DIRECTORY: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
 /// error that names the holder.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
+/// The timeout that replaces [`TIME_LIMIT`] in this process.
+static OWN_TIME_LIMIT: OnceLock<Duration> = OnceLock::new();
 /// How often the wait is interrupted to check the timeout.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether this process has reached the timeout, and has got no lock since. The clean-up after a failed ADD needs
@@ -87,6 +91,16 @@ fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, wait: bool) -> io
     Ok(fcntl(file, command).map(drop)?)
 }
 
+/// Sets the timeout of all locks in this process, for a daemon that has other work and tries again. Only the first call
+/// counts.
+pub fn set_timeout(timeout: Duration) {
+    OWN_TIME_LIMIT.get_or_init(|| timeout);
+}
+
+fn time_limit() -> Duration {
+    OWN_TIME_LIMIT.get().copied().unwrap_or(TIME_LIMIT)
+}
+
 /// Takes the host lock. It is released when the returned file is closed.
 ///
 /// # Errors
@@ -132,12 +146,21 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
+/// Locks an endpoint, so that its repair and the DEL of its driver do not overlap. The lock is released when the
+/// returned file is closed.
+///
+/// # Errors
+/// If another process holds the lock for more than 30 seconds.
+pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
+    lock_network(&format!("endpoint {}", owner.host_link()), LockMode::Exclusive)
+}
+
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.
 ///
 /// # Errors
 /// `TimedOut` if another process holds the lock for more than 30 seconds. The text names the process.
 pub fn lock_file(file: &File) -> io::Result<()> {
-    acquire(file, Lock::File(LockMode::Exclusive), TIME_LIMIT)
+    acquire(file, Lock::File(LockMode::Exclusive), time_limit())
 }
 
 /// Opens a file that only root can open, or creates it.
@@ -162,7 +185,7 @@ fn open(path: &str) -> Result<File, KernelError> {
 /// Opens a file and locks it.
 fn open_and_lock(path: &str, lock: Lock) -> Result<File, KernelError> {
     let file = open(path)?;
-    let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { TIME_LIMIT };
+    let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { time_limit() };
     let locked = acquire(&file, lock, limit);
     TIMED_OUT.store(locked.is_err(), Ordering::Relaxed);
     locked.map(|()| file).map_err(|error| KernelError::io(format!("lock {path}"), &error))
@@ -186,10 +209,8 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 
-/// Interrupts system calls at a regular interval with SIGALRM, because flock(2) and fcntl(2) have no timeout.
-///
-/// The kernel sends the signal to the first thread of the process. In a plugin and in `cnm` that is the thread which
-/// waits.
+/// Interrupts the system calls of the calling thread at a regular interval with SIGALRM, because flock(2) and fcntl(2)
+/// have no timeout.
 struct Alarm(#[expect(dead_code, reason = "dropping the timer stops it")] Timer);
 
 impl Alarm {
@@ -199,8 +220,12 @@ impl Alarm {
         let action = SigAction::new(SigHandler::Handler(ignore), SaFlags::empty(), SigSet::empty());
         // SAFETY: the handler does nothing, so it can run at any time.
         unsafe { sigaction(Signal::SIGALRM, &action) }?;
-        let notify = SigevNotify::SigevSignal { signal: Signal::SIGALRM, si_value: 0 };
-        let mut timer = Timer::new(ClockId::CLOCK_MONOTONIC, SigEvent::new(notify))?;
+
+        // With musl, nix has no event for a single thread.
+        const SIGEV_THREAD_ID: libc::c_int = 4;
+        let mut event = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGALRM, si_value: 0 }).sigevent();
+        (event.sigev_notify, event.sigev_notify_thread_id) = (SIGEV_THREAD_ID, nix::unistd::gettid().as_raw());
+        let mut timer = Timer::new(ClockId::CLOCK_MONOTONIC, SigEvent::from(&event))?;
         let period = TimeSpec::from_duration(period.max(Duration::from_millis(1)));
         timer.set(Expiration::IntervalDelayed(period, period), TimerSetTimeFlags::empty())?;
         Ok(Self(timer))

@@ -1,6 +1,7 @@
 //! Programs of other packages: iptables, nft, busctl, systemd-run.
 
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,6 +70,15 @@ pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     let message = stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     Err(KernelError::other(what(), format!("{}: {message}", output.ending())))
+}
+
+/// Whether a file is a binary of cnm. Those of all releases contain the path of the host lock. The file is not
+/// executed, because it may be anything.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn is_own_binary(path: &Path) -> io::Result<bool> {
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).contains(crate::lock::LOCK_FILES[0]))
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Plugin, Request};
 use host_local::HostLocal;
 use ipnet::IpNet;
-use libcni::cache::NetnsState;
 use libcni::configuration::NetworkConfig;
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::runtime::{Runtime, lock_network};
 use model::interface::first_address;
 use model::{Driver, LockMode};
@@ -101,7 +101,7 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
     let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
     let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
     // Ask only if necessary: while Docker starts, it does not answer.
-    if holder.netns_state() != NetnsState::Deleted {
+    if Locator::default().netns_state(&holder) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&holder.container_id) {
             return Err(Error::config(format!("{address} belongs to the container {name}"))

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cni::{Code, Error};
-use libcni::cache::{Attachment, Object};
+use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
@@ -62,8 +62,7 @@ pub(crate) fn connect(
     let connected = connector.connect(network, &temporary, |result| {
         move_to_host(&temporary, &name)?;
         remove_temporary(container_id)?;
-        let result = with_sandbox(result, &temporary.netns, &attachment.netns);
-        runtime.cache.write(&Attachment { result: Some(result), ..attachment.clone() })
+        runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))
     });
     connected.and(remove_temporary(container_id))?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
@@ -89,16 +88,6 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
         }
     }
     Ok(())
-}
-
-/// Replaces the path of a network namespace in a result.
-fn with_sandbox(mut result: Object, old: &str, new: &str) -> Object {
-    for interface in result.get_mut("interfaces").and_then(Value::as_array_mut).into_iter().flatten() {
-        if interface["sandbox"] == old {
-            interface["sandbox"] = json!(new);
-        }
-    }
-    result
 }
 
 /// The name of an endpoint's temporary namespace, and of its interface while it is on the host.

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container::{ENGINE_ID, POD_NAME};
+use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::join_errors;
 use libcni::repair::{RepairMode, repair};
@@ -102,7 +103,7 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
         return Ok(());
     }
 
-    let repaired = repair(runtime, &attachment, RepairMode::Everything)
+    let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
     // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.

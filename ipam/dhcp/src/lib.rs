@@ -45,6 +45,16 @@ use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachmen
 pub use command::run as run_daemon;
 pub use conf::SOCKET as DEFAULT_SOCKET;
 
+/// A request that every daemon answers, and that changes nothing.
+pub const PING: &str = r#"{"command":"STATUS"}"#;
+
+/// Whether the daemon at the default socket has the file of a lease.
+#[must_use]
+pub fn has_leases() -> bool {
+    let directory = socket::leases_directory(Path::new(SOCKET));
+    std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+}
+
 /// The IPAM plugin `dhcp`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;

@@ -1,6 +1,7 @@
 //! When this host was booted. Reservations from before cannot belong to a running container.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -20,6 +21,8 @@ const BOOT_TIME_TOLERANCE: u64 = 1_000_000_000;
 pub(crate) struct Boot {
     /// Nanoseconds since 1970.
     pub(crate) time: i64,
+    /// The kernel's random id of this boot. 0 if it is unknown.
+    pub(crate) id: u128,
     /// Directories that may be a tmpfs which was mounted at boot. The first one that is a tmpfs counts.
     directories: &'static [&'static str],
 }
@@ -29,19 +32,28 @@ impl Boot {
     pub(crate) fn of_this_host() -> Self {
         // In this order: if the process is paused in between, the boot seems to be earlier, which is safe.
         let now = wall_clock();
+        let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
         // In a container, /run may be on the disk, but not /dev.
-        Self { time: now.saturating_sub(read(ClockId::CLOCK_BOOTTIME)), directories: &["/run", "/dev"] }
+        Self { time, id: read_id().unwrap_or_default(), directories: &["/run", "/dev"] }
     }
 
     /// A boot at a given time.
     #[cfg(test)]
     pub(crate) fn at(time: i64) -> Self {
-        Self { time, directories: &[] }
+        Self { time, id: 1, directories: &[] }
     }
 
     /// Whether a boot time that was calculated earlier is that of this boot.
     pub(crate) fn is_at(&self, time: i64) -> bool {
         self.time.abs_diff(time) <= BOOT_TIME_TOLERANCE
+    }
+
+    /// Whether the host was booted again since a process saw the boot `id` and `time` at the time of day `seen`.
+    ///
+    /// Another id is not enough: LXC shows its processes an id of its own, but not those of the containers in it. They
+    /// calculate the same time of the boot, and their clock does not go back.
+    pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
+        ![0, self.id].contains(&id) && self.id != 0 && (!self.is_at(time) || wall_clock() < seen)
     }
 
     /// Files that were last modified before this time, in nanoseconds since 1970, were written before the boot.
@@ -55,6 +67,13 @@ impl Boot {
         let oldest = self.directories.iter().find_map(|path| oldest_change(Path::new(path)));
         oldest.map_or(self.time, |time| time.min(self.time)).saturating_sub(TIMESTAMP_TOLERANCE)
     }
+}
+
+/// Reads the id of the boot, which is a UUID.
+fn read_id() -> Option<u128> {
+    let mut text = [0; 36];
+    File::open("/proc/sys/kernel/random/boot_id").ok()?.read_exact(&mut text).ok()?;
+    u128::from_str_radix(&str::from_utf8(&text).ok()?.replace('-', ""), 16).ok()
 }
 
 /// The oldest change time of the files in a tmpfs. `None` on other file systems, whose files may be from before the

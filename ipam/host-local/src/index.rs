@@ -35,6 +35,19 @@ const PAGE_SIZE: usize = 4096;
 /// A key and a value. With the value 0, the entry is unused.
 type Entry = [u128; 2];
 
+/// When an index was written.
+struct Header {
+    directory: Stat,
+    boot_time: i64,
+    boot_id: u128,
+}
+
+impl Header {
+    fn is_before(&self, boot: &Boot) -> bool {
+        boot.is_after(self.boot_id, self.boot_time, self.directory.modified)
+    }
+}
+
 /// The reservations of one network.
 #[derive(Debug)]
 pub(crate) struct Index<'a, F> {
@@ -69,14 +82,31 @@ impl<'a, F: FileSystem> Index<'a, F> {
 
     /// Opens the index, if it describes `directory` as it is now and was written since the last boot.
     pub(crate) fn open(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<Self> {
+        let (index, header) = Self::read(files, path, directory)?;
+        (header.directory == *directory && boot.is_at(header.boot_time) && !header.is_before(boot)).then_some(index)
+    }
+
+    /// Opens the index, if it was written before the last boot. Also returns whether it describes `directory`.
+    pub(crate) fn open_earlier(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<(Self, bool)> {
+        let (index, header) = Self::read(files, path, directory)?;
+        header.is_before(boot).then_some((index, header.directory == *directory))
+    }
+
+    fn read(files: &'a F, path: &Path, directory: &Stat) -> Option<(Self, Header)> {
         let file = files.open_to_update(path).ok()?;
-        let [[device, inode], [modified, booted], [oldest, built], [VERSION, page_count]] =
+        let [[device, inode], [modified, booted], [oldest, built], [VERSION, page_count], ref rest @ ..] =
             read_page(files, &file, 0)?[..]
         else {
             return None;
         };
-        let described = Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory };
-        (described == *directory && boot.is_at(booted as i64)).then(|| Self {
+
+        let header = Header {
+            directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
+            boot_time: booted as i64,
+            // The header of a10c115d ends before it.
+            boot_id: rest.first().map_or(0, |[_, id]| *id),
+        };
+        let index = Self {
             files,
             file: Some(file),
             pages: BTreeMap::new(),
@@ -85,7 +115,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
             oldest: oldest as i64,
             is_changed: false,
             is_damaged: false,
-        })
+        };
+        Some((index, header))
     }
 
     /// Writes the pages that are in memory. The directory must already have the modification time `directory.modified`:
@@ -103,6 +134,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             [directory.modified as u128, boot.time as u128],
             [self.oldest as u128, self.built as u128],
             [VERSION, self.page_count.into()],
+            [0, boot.id],
         ];
         write_page(self.files, file, 0, &header)
     }

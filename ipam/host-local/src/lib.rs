@@ -169,6 +169,25 @@ impl Plugin for HostLocal {
         }
     }
 
+    /// Reserves the addresses of prevResult that are free.
+    fn repair(&self, request: &Request) -> Result<(), Error> {
+        let (conf, store) = (Conf::parse(request)?, open(request)?);
+        let owner = Owner::new(&request.container_id, &request.ifname);
+        let mut store = store.lock()?;
+        let owned = store.owned_by(&owner)?;
+        let owned = [owned.exact, owned.legacy].concat();
+
+        for ip in request.prev_result()?.unwrap_or_default().ips {
+            let address = Address::from(ip.address.addr());
+            let is_missing = range::find(&conf.sets, address).is_some() && !owned.contains(&address);
+            if is_missing && !store.reserve(address, &owner)? {
+                let msg = format!("the address {address} cannot be reserved again: {} has it", store.holder(address));
+                return Err(Error::new(Code::TryAgain, msg));
+            }
+        }
+        Ok(())
+    }
+
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
         let store = open(request)?;
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };

@@ -38,6 +38,25 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
 }
 
 impl<F: FileSystem> Store<F> {
+    /// Reads all files, and releases the reservations from before the last boot. No index of that time is used, so the
+    /// first call after the boot does this.
+    ///
+    /// The clock may have been behind at boot, so that their files seem to be new. Then the index knows them: all of
+    /// them if the directory is unchanged. Otherwise the reference plugin may have reserved some again since.
+    fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
+        let Self { files, paths, boot, .. } = self;
+        let (oldest, now) = (boot.oldest_file_time(), wall_clock());
+        let mut earlier = Index::open_earlier(files, &paths.index, directory, boot);
+        self.retain(&mut |reservation, modified| {
+            let Reservation::Container { id, .. } = reservation else { return true };
+            let is_earlier = modified < oldest
+                || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
+                    *is_unchanged || (modified > now && !index.find(id).is_empty())
+                });
+            !is_earlier || !reservation.has_interface()
+        })
+    }
+
     /// Waits for the lock. Creates the directory if it is missing.
     pub(crate) fn lock(&self) -> Result<LockedStore<'_, F>, Error> {
         if let Some(locked) = self.lock_existing()? {
@@ -77,9 +96,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             None => {
                 // If a process was killed while it wrote a file, the index does not describe the directory.
                 let _missing = files.delete(&paths.unfinished);
-                // No index is from before the boot. So the first call after it releases the addresses of that time.
-                let boot = boot.oldest_file_time();
-                store.retain(&mut |reservation, modified| modified >= boot || !reservation.has_interface())?
+                store.release_earlier_boot(&directory)?
             }
         };
         Ok(Self { store, directory, index, errors, _lock: lock })

@@ -23,10 +23,12 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         Some(index) => index,
         None => store.retain(&mut |_, _| true)?.0,
     };
+    let is_rebooted =
+        || directory.is_some_and(|directory| Index::open_earlier(files, &paths.index, &directory, boot).is_some());
     for set in sets {
         let free = next_free(set, None, *find_holder, |from, to| index.next_free(from, to))?;
         // ADD releases reservations from before the boot.
-        if free.is_none() && index.oldest >= boot.oldest_file_time() {
+        if free.is_none() && !is_rebooted() && index.oldest >= boot.oldest_file_time() {
             return Err(Error::Exhausted { set: set.to_string() });
         }
     }

@@ -113,6 +113,15 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// If it does not start.
     #[track_caller]
     pub fn kill_and_restart(&self) {
+        self.restart_after(|| {});
+    }
+
+    /// Like [`Containerd::kill_and_restart`], with some `work` in between.
+    ///
+    /// # Panics
+    /// If it does not start.
+    #[track_caller]
+    pub fn restart_after(&self, work: impl FnOnce()) {
         let daemon = self.daemon.lock().expect("no test panics here").take().expect("containerd runs");
         // containerd is the child of `nsenter`.
         let children = format!("/proc/{0}/task/{0}/children", daemon.pid());
@@ -120,6 +129,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         let pid = text.trim().parse().unwrap_or_else(|error| panic!("{text:?}: {error}"));
         kill(Pid::from_raw(pid), Signal::SIGKILL).expect("kill containerd");
         let _ = daemon.finish();
+        work();
         self.start_daemon();
     }
 
@@ -315,8 +325,15 @@ impl<'c, H: Deref<Target = Host>> Pod<'c, H> {
     /// If that fails.
     #[track_caller]
     pub fn stop(&self) {
-        let done: Result<Empty, Status> = self.cri.call("StopPodSandbox", SandboxId { id: self.id.clone() });
-        done.unwrap_or_else(|status| panic!("StopPodSandbox {}: {}", self.name, status.message()));
+        self.try_stop().unwrap_or_else(|status| panic!("StopPodSandbox {}: {}", self.name, status.message()));
+    }
+
+    /// Like [`Pod::stop`], but it may fail.
+    ///
+    /// # Errors
+    /// With containerd's message, which contains the plugin's error.
+    pub fn try_stop(&self) -> Result<(), Status> {
+        self.cri.call("StopPodSandbox", SandboxId { id: self.id.clone() }).map(|Empty {}| ())
     }
 
     /// Stops and removes it (`StopPodSandbox` and `RemovePodSandbox`), like kubelet.

@@ -20,6 +20,7 @@ mod options;
 mod output;
 mod overlay;
 mod overlay_example;
+mod ownership;
 mod prune;
 mod prune_other_runtimes;
 mod prune_without_configuration;

@@ -201,25 +201,9 @@ fn overlays_and_macvlan_networks_are_restored() {
     assert_eq!(links, ["lo", "uplink"]);
 }
 
-/// Container runtimes do not wait for `cnm repair`. They call DEL, then delete the saved result.
+/// Runtimes do not wait for a repair. This one is between two plugins for longer than the repair takes.
 #[test]
-fn what_is_repaired_for_a_container_that_is_deleted_meanwhile_is_removed_again() {
-    let host = TestHost::new();
-    let _web = host.sandbox("web");
-    host.add_fake_network("1.0.0");
-    host.cnm("connect net web");
-    // CHECK finds a difference until REPAIR was called.
-    let script = "#!/bin/sh\n[ $# = 0 ] || exit 1\necho $CNI_COMMAND >> /run/second\ncase $CNI_COMMAND in\n\
-                  CHECK) grep -q REPAIR /run/second || { echo '{\"code\":100,\"msg\":\"changed\"}'; exit 1; } ;;\n\
-                  REPAIR) rm /var/lib/cni/results/* ;;\nesac\n";
-    host.write_file("/run/plugins/second", script);
-    assert_eq!(host.cnm("repair"), "net: eth0 of web disconnected meanwhile\n");
-    assert_eq!(host.read_file("/run/second").unwrap(), "CHECK\nREPAIR\nCHECK\nDEL\n");
-}
-
-/// The runtime is between two plugins for longer than the repair takes.
-#[test]
-fn a_port_is_not_published_again_during_the_del_of_a_runtime() {
+fn a_port_ends_with_its_endpoint_if_it_is_restored_during_the_del_of_a_runtime() {
     let host = TestHost::new();
     let _outside = host.outside();
     host.cnm("network create --subnet 10.80.0.0/24 web");
@@ -241,9 +225,8 @@ fn a_port_is_not_published_again_during_the_del_of_a_runtime() {
         (conf["name"], conf["cniVersion"], conf["prevResult"]) =
             (json!("web"), json!("1.0.0"), saved["result"].clone());
         if kind == "bridge" {
-            // The plugin waits for its configuration: until the port is back, and two more seconds.
-            let wait =
-                format!("touch /run/paused; until nft list ruleset | grep -qw {port}; do sleep 0.1; done; sleep 2");
+            // The plugin waits for its configuration: until the port is back.
+            let wait = format!("touch /run/paused; until nft list ruleset | grep -qw {port}; do sleep 0.1; done");
             script.push_str(&format!("({wait}; echo '{conf}') | $CNI_PATH/{kind}\n"));
         } else {
             script.push_str(&format!("echo '{conf}' | $CNI_PATH/{kind}\n"));
@@ -252,9 +235,10 @@ fn a_port_is_not_published_again_during_the_del_of_a_runtime() {
     let runtime = host.start("sh", &["-ec", &format!("{script}rm {file}")]);
     eventually("DEL has withdrawn the port", || host.read_file("/run/paused").ok_or_else(String::new));
 
-    let repaired = host.cnm("repair");
+    host.cnm("repair");
     assert_eq!(runtime.finish().expect_success(), "");
-    assert!(repaired.ends_with(" disconnected meanwhile\n1 connection is intact\n"), "{repaired}");
+    assert_eq!(host.ruleset().mentions(&format!(" {port} ")), Vec::<String>::new());
+    assert_eq!(host.list_directory("/var/lib/cni/repaired"), Vec::<String>::new());
     let _next = connect(&host, "next", port.parse().unwrap());
 }
 

@@ -1,11 +1,16 @@
 //! `cnm repair --watch`, with the real plugins.
 
+use std::net::IpAddr;
+
 use cnm_tests::{Firewalld, Sandbox, Watcher, eventually};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::repair::{NEW_FIREWALL, assert_works, connect};
 use crate::test_host::TestHost;
+
+const RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
 
 /// Creates the network `web` on the bridge `web0`, with two containers.
 fn two_containers(host: &TestHost) -> [Sandbox; 2] {
@@ -135,6 +140,129 @@ fn a_sample_that_cannot_be_repaired_leads_to_the_other_containers() {
     eventually("the other container has its names", || {
         host.read_file("/run/cnm-dns/networks/web").filter(|names| names.contains("plain")).ok_or_else(String::new)
     });
+}
+
+#[test]
+fn a_container_that_cannot_be_repaired_hides_no_other() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let _plain = host.sandbox("plain");
+    host.cnm("connect web plain");
+    connect(&host, "broken", 8080).run("ip link delete eth0");
+    let watcher = Watcher::start(&host, "/run/conf");
+    watcher.wait_for("cannot repair broken (eth0) in network web, trying again: its interface eth0 is missing");
+
+    for _ in 0..2 {
+        let lines = watcher.log().len();
+        host.run("sysctl -w net.ipv4.ip_forward=0");
+        watcher.wait_for_after(lines, "repaired 1 connection in web after forwarding was switched off");
+    }
+}
+
+/// Like systemd-networkd, which takes each new veth out of its bridge.
+#[test]
+fn damage_during_a_slow_add_is_repaired_afterwards() {
+    let host = TestHost::new();
+    host.add_fake_plugin("slow");
+    let script = "#!/bin/sh\n[ $CNI_COMMAND = ADD ] || exit\nresult=$(jq .prevResult)\n\
+                  ip link set $(echo $result | jq -r .interfaces[1].name) nomaster\nsleep 2\necho $result\n";
+    host.write_file("/run/plugins/slow", script);
+    let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
+    host.add_network("web", "1.0.0", json!([{"type": "bridge", "isGateway": true, "ipam": ipam}, {"type": "slow"}]));
+    let watcher = Watcher::start(&host, "/run/conf");
+
+    let one = host.sandbox("one");
+    host.cnm("connect web one");
+    watcher.wait_for("repaired 1 connection");
+    one.assert_reaches("10.80.0.1");
+}
+
+#[test]
+fn dns_returns_after_a_container_has_flushed_its_own_firewall() {
+    let host = TestHost::new();
+    let [one, _two] = two_containers(&host);
+    let watcher = Watcher::start(&host, "/run/conf");
+    one.run("nft flush ruleset");
+    watcher.wait_for("repaired 1 connection in web after a container deleted firewall rules: dnsname (CHECK)");
+    one.assert_resolves(RESOLVER, "two", &["10.80.0.3".parse().unwrap()]);
+}
+
+#[test]
+fn events_that_need_no_repair_are_checked_less_and_less() {
+    let host = TestHost::new();
+    host.add_bridge_network("web");
+    let _one = host.sandbox("one");
+    host.cnm("connect web one");
+    let script =
+        format!("#!/bin/sh\necho $CNI_COMMAND >>/run/rounds\nexec {} $1\n", host.plugins().program("bridge").display());
+    host.add_fake_plugin("bridge");
+    host.write_file("/run/plugins/bridge", script);
+    let watcher = Watcher::with_path(&host, "/run/conf", &format!("/run/plugins:{}", host.plugins().directory()));
+    let count_checks = |commands: &str| {
+        host.write_file("/run/rounds", "");
+        let _ = host
+            .start("sh", &["-ec", &format!("for i in $(seq 24); do {commands}; sleep 0.2; done")])
+            .finish()
+            .expect_success();
+        host.read_file("/run/rounds").unwrap().matches("CHECK").count()
+    };
+
+    // One check is due each minute.
+    assert!(count_checks("ip rule add from 192.0.2.1 lookup 7; ip rule delete from 192.0.2.1") <= 1);
+    let checks =
+        count_checks("nft add table inet t$i; nft add chain inet t$i f '{ type filter hook forward priority 0; }'");
+    assert!((1..=10).contains(&checks), "{checks}");
+    // Another kind of event does not wait.
+    host.run("ip link delete br-net");
+    watcher.wait_for("repaired 1 connection");
+}
+
+/// They wait for timeouts.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_resolver_that_does_not_answer_is_replaced() {
+        let host = TestHost::new();
+        let [one, _two] = two_containers(&host);
+        let watcher = Watcher::start(&host, "/run/conf");
+        let resolver = host.processes().into_iter().find(|(_, line)| line.contains("cnm-resolver")).unwrap();
+        kill(Pid::from_raw(resolver.0), Signal::SIGSTOP).unwrap();
+        watcher.wait_for("after cnm-resolver did not answer");
+        one.assert_resolves(RESOLVER, "two", &["10.80.0.3".parse().unwrap()]);
+    }
+
+    /// `cnm repair` has a thread for each 50 containers.
+    #[test]
+    fn locked_containers_keep_no_thread_waiting_for_ever() {
+        let host = TestHost::new();
+        host.add_bridge_network("web");
+        let sandboxes = host.sandboxes(100);
+        sandboxes.iter().for_each(|sandbox| drop(host.cnm(&format!("connect web {}", sandbox.name()))));
+        host.add_fake_plugin("hang");
+        host.write_file(
+            "/run/plugins/hang",
+            "#!/bin/sh\n[ $# = 0 ] || exit 1\ntouch /run/calls/$CNI_CONTAINERID\nread line </run/fifo\n",
+        );
+        host.add_network("hang", "1.0.0", json!([{"type": "hang"}]));
+        host.run("mkfifo /run/fifo");
+
+        let (repaired, watched) = std::thread::scope(|scope| {
+            for sandbox in [&sandboxes[5], &sandboxes[95]] {
+                scope.spawn(|| host.run_cnm(&format!("disconnect hang {} --ifname other", sandbox.name())));
+            }
+            eventually("DEL hangs", || Some(()).filter(|()| host.plugin_calls().len() == 2).ok_or_else(String::new));
+            let watched = Watcher::start(&host, "/run/conf").log();
+            let repaired = host.run_cnm("repair --dry-run web");
+            host.write_file("/run/fifo", "\n\n");
+            (repaired.error_text(), watched.join("\n"))
+        });
+        for text in [&repaired, &watched] {
+            assert_eq!(text.matches("lock /run/cnm-sandboxes.lock").count(), 2, "{text}");
+        }
+        assert!(repaired.contains("98 connections are intact"), "{repaired}");
+    }
 }
 
 mod others {

@@ -40,11 +40,11 @@ fn empty_fields_are_omitted() {
 #[test]
 fn without_a_path_the_namespace_is_read_from_the_result() {
     let bare = LIBCNI_FILE.replace(r#""netns":"/run/netns/a","#, "");
-    assert_eq!(Attachment::from_bytes(bare.as_bytes()).unwrap().netns_state(), NetnsState::Unknown);
+    assert_eq!(Attachment::from_bytes(bare.as_bytes()).unwrap().netns, "");
     let with_interfaces =
         bare.replace(r#""dns":{}"#, r#""interfaces":[{"name":"b"},{"name":"eth0","sandbox":"/x/y"}]"#);
     let attachment = Attachment::from_bytes(with_interfaces.as_bytes()).unwrap();
-    assert_eq!((attachment.netns.as_str(), attachment.netns_state()), ("/x/y", NetnsState::Deleted));
+    assert_eq!(attachment.netns, "/x/y");
 }
 
 #[test]

@@ -61,6 +61,14 @@ pub(crate) fn find(
     if let Some(link) = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))? {
         return Ok(Some(link));
     }
+    let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
+    for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
+        // `cnm upgrade` has marked it, so it counts as an endpoint until it is deleted.
+        let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
+        if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
+            return Ok(Some(link));
+        }
+    }
     if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
         return Ok(None);
     }
@@ -83,8 +91,9 @@ pub(crate) fn is_of_reference(result: &AddResult) -> bool {
     result.interfaces.iter().any(|link| link.sandbox.is_empty() && is_reference_name(&link.name))
 }
 
-/// The reference plugins name the host's end `veth` and eight hexadecimal digits.
-fn is_reference_name(name: &str) -> bool {
+/// Whether the reference plugins give the host's end of a veth pair such a name: `veth` and eight hexadecimal digits.
+#[must_use]
+pub fn is_reference_name(name: &str) -> bool {
     name.strip_prefix("veth").is_some_and(|rest| rest.len() == 8 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
@@ -167,7 +176,7 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
 }
 
 /// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is that which ADD
-/// has set.
+/// would set now.
 ///
 /// # Errors
 /// If the link does not exist any more: it cannot be created without a new ADD.
@@ -184,8 +193,13 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Links with another name are from the reference plugins, and have no alias.
-    if link.name == spec.name && OwnerTag::read(&link.alias) != Some(owner.tag()) {
+    // Links with another name are from the reference plugins, and have an alias only if `cnm upgrade` has set it.
+    let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
+        !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
+    } else {
+        link.name == spec.name
+    };
+    if is_outdated {
         session.queue(Netns::Host, Change::Alias(index(), alias));
     }
     if spec.up && !link.up {

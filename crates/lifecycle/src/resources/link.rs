@@ -3,7 +3,7 @@
 use cni::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
 use model::{
-    Change, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, Mac, Netns, Owner, SharedResource,
+    Change, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, Mac, Netns, Owner, OwnerTag, SharedResource,
     compare_link, is_shared_group, shared_group,
 };
 
@@ -193,6 +193,45 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
 /// Whether we have created a link that endpoints share, for whatever network.
 pub(super) fn is_created_by_us(link: &Link) -> bool {
     Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
+}
+
+/// The names of the network's links that another program has created. Of a missing link, the `alias` of an endpoint
+/// says that.
+pub(crate) fn foreign_links(
+    session: &mut Session<'_>,
+    resources: &[SharedResource],
+    alias: &str,
+) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    for resource in resources {
+        let SharedResource::Link(spec) = resource else { continue };
+        let is_foreign = match find(session, spec)? {
+            Some(link) => !is_created_by_us(&link),
+            None => OwnerTag::foreign_links(alias).any(|name| name == spec.name),
+        };
+        names.extend(is_foreign.then(|| spec.name.clone()));
+    }
+    Ok(names)
+}
+
+/// Fails if one of the `foreign` links is missing or down. Its owner may want that, or is about to create it again.
+pub(crate) fn require_foreign(
+    session: &mut Session<'_>,
+    resources: &[SharedResource],
+    foreign: &[String],
+) -> Result<(), Error> {
+    for resource in resources {
+        let SharedResource::Link(spec) = resource else { continue };
+        let (state, action) = match find(session, spec)? {
+            _ if !foreign.contains(&spec.name) => continue,
+            None => ("is missing", "create it again"),
+            Some(link) if spec.up && !link.up => ("is down", "bring it up"),
+            Some(_) => continue,
+        };
+        return Err(drift(format!("{} {} on the host", spec.kind.name(), spec.name), state)
+            .with_details(format!("cnm has not created it, and waits for it: {action}")));
+    }
+    Ok(())
 }
 
 pub(super) fn check(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {

@@ -184,9 +184,12 @@ pub(crate) fn repair_all_shared(
         }
 
         session.forget();
-        ensure_all(session, network, lifetime, single)?;
         if let SharedResource::Address { link, address, force: _ } = resource {
+            // Never by force, which deletes other addresses.
+            address::ensure(session, link, *address, false)?;
             address::repair(session, Netns::Host, link, *address)?;
+        } else {
+            ensure_all(session, network, lifetime, single)?;
         }
     }
     Ok(())

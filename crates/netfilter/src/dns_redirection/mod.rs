@@ -16,7 +16,7 @@ use crate::wire::{
 };
 
 /// The table in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
-const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
+pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
 /// The base chain for queries, with both methods.
 const CHAIN: &str = "redirect-dns";
 /// The port of DNS.

@@ -10,9 +10,10 @@ use std::path::Path;
 
 use cni::json::Node;
 use cni::{Code, Error};
-use libcni::cache::{Attachment, NetnsState, attached_to};
+use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::container::{self, POD_NAME};
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::plugin_chain::{PluginChain, detach, network_of};
 use libcni::runtime::Runtime;
 use libcni::sandbox::lock;
@@ -140,7 +141,7 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
             return Err(Error::config(msg));
         }
         let mut holders = attached_to(attachments, name).filter(|other| other.ips().any(|address| address == *ip));
-        if let Some(holder) = holders.find(|holder| holder.netns_state() != NetnsState::Deleted) {
+        if let Some(holder) = holders.find(|holder| Locator::default().netns_state(holder) != NetnsState::Deleted) {
             return Err(Error::config(format!("{} has the address {ip} already", container::describe(holder))));
         }
     }
@@ -272,7 +273,7 @@ pub fn disconnect(
         None => (unsaved_attachment(runtime, &target, &attachments, !options.force && !options.may_be_deleted)?, false),
     };
 
-    match detach(runtime, &attachment) {
+    match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
             eprintln!("warning: {error}");
             runtime.cache.remove(&attachment)?;

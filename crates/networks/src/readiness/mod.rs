@@ -5,7 +5,7 @@ pub(crate) mod host_addresses;
 pub(crate) mod refused_packets;
 pub(crate) mod unknown_keys;
 
-use cni::{ALL_PROBLEMS, Code, Command, Error, Version};
+use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
 use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::runtime::{ContainerVariables, Runtime};
 use serde_json::{Value, json};
@@ -63,6 +63,9 @@ pub(crate) fn request_of_1_1_0(
     plugin: &Plugin,
 ) -> Result<Option<Value>, Error> {
     let mut request = plugin.request(network);
+    if runtime.is_own_plugin(&plugin.kind) {
+        request[OWN_IPAM_ONLY] = true.into();
+    }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
         let ipam = plugin.ipam().and_then(|ipam| Some(ipam.text("type").ok()??.to_owned()));

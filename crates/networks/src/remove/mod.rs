@@ -2,6 +2,7 @@
 
 pub mod prune;
 pub mod uninstall;
+mod unknown;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,9 +10,9 @@ use std::path::Path;
 
 use agent_protocol::SharedNetwork;
 use cni::{Code, Error};
-use libcni::cache::NetnsState;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
+use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, lock_network};
 use linux::Linux;
@@ -120,7 +121,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
 fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     let attachments = runtime.attachments_to(name)?;
-    let connected = attachments.iter().filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
+    let locator = Locator::default();
+    let connected = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use());
     let connected: BTreeSet<String> = connected.map(container::describe).collect();
     if !connected.is_empty() {
         return Err(Error::config(format!(
@@ -133,10 +135,15 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     }
 
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
-    if let Some(Owner { container, ifname, .. }) = connected.first() {
+    let container = match connected.first() {
+        Some(Owner { container, ifname, .. }) => Some(format!("is {container} ({ifname})")),
+        None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("has the link {veth}")),
+    };
+    if let Some(container) = container {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
-        return Err(Error::config(msg)
-            .with_details(format!("it is {container} ({ifname}); stop it, or use `cnm network rm --force {name}`")));
+        return Err(
+            Error::config(msg).with_details(format!("it {container}; stop it, or use `cnm network rm --force {name}`"))
+        );
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Removes what belongs to deleted sandboxes, for `cnm prune` and `cnm network rm`.
 //!
-//! First calls DEL for each attachment whose sandbox is deleted, then GC of the plugins. GC removes everything of the
+//! First calls DEL for each attachment whose endpoint is gone, then GC of the plugins. GC removes everything of the
 //! attachments that are not in its list. So these are listed: the attachments that runtimes have saved, and those that
 //! exist in the kernel. If the configuration of a network was deleted, there is no plugin to call, so the links that
 //! the plugins of cnm created for it are deleted here.
@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cni::{Code, Command, Error};
-use libcni::cache::{Attachment, NetnsState};
+use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
+use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{detach, join_errors};
 use libcni::runtime::{ContainerVariables, Runtime, lock_network};
@@ -23,6 +24,7 @@ use system::wait::try_wait_until;
 
 use crate::ingress::has_ingress;
 use crate::readiness::request_of_1_1_0;
+use crate::remove::unknown;
 use crate::store;
 use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};
 
@@ -107,7 +109,8 @@ const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 /// If the attachments or the links cannot be read.
 pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     let mut deleted = runtime.attachments()?;
-    deleted.retain(|attachment| attachment.netns_state() == NetnsState::Deleted);
+    let locator = Locator::default();
+    deleted.retain(|attachment| locator.netns_state(attachment) == NetnsState::Deleted);
     if deleted.is_empty() {
         return Ok(());
     }
@@ -129,7 +132,8 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
     let attachments = runtime.attachments()?;
-    let existing = attachments.iter().filter(|attachment| attachment.netns_state() != NetnsState::Deleted);
+    let locator = Locator::default();
+    let existing = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use());
     let mut used: BTreeSet<&String> = existing.map(|attachment| &attachment.network).collect();
     used.extend(connected.iter().map(|endpoint| &endpoint.network));
 
@@ -197,13 +201,20 @@ pub(crate) struct Pruner<'a> {
     attachments: Vec<Attachment>,
     /// Those that exist in the kernel. A runtime may have saved them elsewhere.
     connected: Vec<Owner>,
+    locator: Locator,
 }
 
 impl<'a> Pruner<'a> {
     /// Reads the attachments of a network.
     pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions, network: &str) -> Result<Self, Error> {
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(network))?;
-        Ok(Self { runtime, options, attachments: runtime.attachments_to(network)?, connected })
+        Ok(Self {
+            runtime,
+            options,
+            attachments: runtime.attachments_to(network)?,
+            connected,
+            locator: Locator::default(),
+        })
     }
 
     /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm`
@@ -224,6 +235,14 @@ impl<'a> Pruner<'a> {
         let mut errors = self.detach_invalid(&mut report);
         report.kept.extend(self.connected_elsewhere());
         if self.options.dry_run {
+            return report.or_errors(&errors);
+        }
+
+        // GC would release the addresses of containers that are in no list.
+        if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?.filter(|_| !self.options.all)
+        {
+            report.note =
+                Some(format!("no plugin has cleaned up: {link} belongs to a container that cnm does not know"));
             return report.or_errors(&errors);
         }
 
@@ -285,7 +304,7 @@ impl<'a> Pruner<'a> {
             if self.is_valid(attachment) {
                 report.kept.push(attachment.clone());
             } else if !self.options.dry_run
-                && let Err(error) = lock(&attachment.netns).and_then(|_lock| detach(self.runtime, attachment))
+                && let Err(error) = self.detach(attachment)
             {
                 errors.push(error);
             } else {
@@ -295,12 +314,18 @@ impl<'a> Pruner<'a> {
         errors
     }
 
-    /// Whether an attachment is kept: its sandbox or its interface exists, or `--keep` names it.
+    fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
+        let resolved = self.locator.resolve(attachment);
+        let _lock = lock(&resolved.netns)?;
+        detach(self.runtime, &resolved)
+    }
+
+    /// Whether an attachment is kept: its endpoint exists, or `--keep` names it.
     fn is_valid(&self, attachment: &Attachment) -> bool {
         let Attachment { container_id, ifname, .. } = attachment;
         self.options.keep.iter().any(|keep| keep.matches(container_id, ifname))
             || (!self.options.all
-                && (attachment.netns_state() != NetnsState::Deleted
+                && (self.locator.locate(attachment).is_in_use()
                     || self.connected.iter().any(|endpoint| is_of(attachment, endpoint))))
     }
 

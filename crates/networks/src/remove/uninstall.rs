@@ -6,8 +6,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use cni::{Code, Error};
-use libcni::cache::NetnsState;
 use libcni::container;
+use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use linux::Linux;
@@ -57,7 +57,8 @@ pub struct Cleared {
 pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
     let mut attachments = runtime.attachments()?;
-    attachments.retain(|attachment| attachment.netns_state() != NetnsState::Deleted);
+    let locator = Locator::default();
+    attachments.retain(|attachment| locator.locate(attachment).is_in_use());
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {

@@ -4,7 +4,6 @@ use cni::{AddResult, Code, Error, Ip};
 use libcni::cache::Attachment;
 use libcni::plugin_chain::{network_of, parse_result};
 use libcni::runtime::Runtime;
-use model::Owner;
 use model::interface::addresses_of;
 
 /// CHECK found a difference.
@@ -22,8 +21,7 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
     let network = network_of(runtime, attachment).ok()?;
     let request = network.plugins.first()?.request(&network);
     let ipam = request.get("ipam").filter(|ipam| ipam["type"] == "dhcp")?;
-    let Attachment { network: name, container_id, ifname, .. } = attachment;
-    let owner = Owner::new(name.as_str(), container_id.as_str(), ifname.as_str());
+    let (owner, ifname) = (attachment.owner(), &attachment.ifname);
     let lease = dhcp::read_changed_lease(ipam["daemonSocketPath"].as_str().filter(|path| !path.is_empty()), owner)?;
 
     let version = network.known_version().ok()?;

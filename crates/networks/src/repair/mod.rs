@@ -1,14 +1,15 @@
 //! Restores what other programs have changed since containers were connected.
 
-mod concurrent_del;
+pub mod adopt;
 mod dhcp_lease;
 pub(crate) mod follow_podman;
 
 use std::collections::HashSet;
 
-use cni::{Code, Error};
-use libcni::cache::{Attachment, NetnsState};
+use cni::Error;
+use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
+use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::parallel;
 use libcni::repair::{RepairMode, RepairReport};
 use libcni::runtime::Runtime;
@@ -20,8 +21,7 @@ use serde_json::json;
 use crate::connect::endpoint_options::saved_options;
 use crate::connect::gateway_order::GatewayOrder;
 use crate::privileges::quote;
-use crate::repair::concurrent_del::undo_for_disconnected;
-use crate::{ingress, podman_copies};
+use crate::{daemon_socket, ingress, podman_copies};
 
 /// What was found and done for one attachment.
 pub enum Outcome {
@@ -43,6 +43,10 @@ pub enum Outcome {
 /// # Errors
 /// If the attachments cannot be read, or the host cannot join a network with `ingress`.
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
+    if mode != RepairMode::DryRun {
+        daemon_socket::kill_hung_daemons()
+            .for_each(|name| eprintln!("warning: {name} did not answer, and is replaced"));
+    }
     let mut attachments = runtime.attachments()?;
     let all = attachments.clone();
     attachments.retain(|attachment| network.map_or(!attachment.is_loopback(), |name| attachment.network == name));
@@ -69,37 +73,30 @@ pub(crate) fn repair_attachments(
     let mut order: Vec<usize> = (0..attachments.len()).collect();
     order.sort_by_cached_key(|&index| !networks.insert(&attachments[index].network));
 
-    let repaired = parallel::visit(runtime, &order, |runtime, &index| {
+    let locator = Locator::default();
+    let outcomes = parallel::visit(runtime, &order, |runtime, &index| {
         let attachment = &attachments[index];
         let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
-        repair_attachment(runtime, attachment, all, mode)
+        match repair_attachment(runtime, &locator, attachment, all, mode) {
+            // What DEL has removed is no difference.
+            _ if !runtime.cache.contains(attachment) => Outcome::Disconnected,
+            Ok(report) => report.into(),
+            Err(error) => Outcome::Failed(vec![error]),
+        }
     });
 
-    let mut outcomes: Vec<Outcome> = attachments.iter().map(|_| Outcome::Disconnected).collect();
-    let mut changed = Vec::new();
-    for (index, repaired) in order.into_iter().zip(repaired) {
-        outcomes[index] = match repaired {
-            Ok(Some((current, report))) => {
-                changed.extend(report.has_called_repair.then_some((index, current)));
-                report.into()
-            }
-            Ok(None) => Outcome::Disconnected,
-            Err(error) => Outcome::Failed(vec![error]),
-        };
-    }
-
-    for (index, undone) in undo_for_disconnected(runtime, changed) {
-        outcomes[index] = undone.map_or_else(|error| Outcome::Failed(vec![error]), |()| Outcome::Disconnected);
-    }
-    outcomes
+    let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().zip(outcomes).collect();
+    outcomes.sort_by_key(|(index, _)| *index);
+    outcomes.into_iter().map(|(_, outcome)| outcome).collect()
 }
 
 impl From<RepairReport> for Outcome {
     fn from(report: RepairReport) -> Self {
         match report.not_checked {
+            _ if report.is_disconnected => Self::Disconnected,
+            _ if !report.errors.is_empty() => Self::Failed(report.errors),
+            _ if !report.differences.is_empty() => Self::Repaired(report.differences),
             Some(reason) => Self::NotChecked(reason),
-            None if !report.errors.is_empty() => Self::Failed(report.errors),
-            None if !report.differences.is_empty() => Self::Repaired(report.differences),
             None => Self::Intact,
         }
     }
@@ -135,22 +132,25 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     }
 }
 
-/// Repairs one of `all` attachments of the host. Returns it as it is saved now, or `None` if it was disconnected.
+/// Repairs one of `all` attachments of the host, as it is saved now.
 fn repair_attachment(
     runtime: &Runtime,
+    locator: &Locator,
     listed: &Attachment,
     all: &[Attachment],
     mode: RepairMode,
-) -> Result<Option<(Attachment, RepairReport)>, Error> {
-    let lock = lock(&listed.netns)?;
-    let Some(attachment) = runtime.cache.read_again(listed) else { return Ok(None) };
+) -> Result<RepairReport, Error> {
+    let endpoint = locator.locate(listed);
+    // The container may be one of the reference plugins, on whose host the watcher creates no file.
+    let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
+    let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
+    let Some(attachment) = runtime.cache.read_again(listed) else {
+        return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
+    };
     if attachment != *listed {
         // The container was connected again since the attachments were read, perhaps with other addresses.
         drop(lock);
-        return repair_attachment(runtime, &attachment, all, mode);
-    }
-    if attachment.netns_state() == NetnsState::Deleted {
-        return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted"));
+        return repair_attachment(runtime, &Locator::default(), &attachment, all, mode);
     }
 
     // With the saved result, REPAIR would restore an address that the DHCP server has taken away.
@@ -158,23 +158,22 @@ fn repair_attachment(
         Some(changed) => (changed.attachment, Some(changed.difference)),
         None => (attachment, None),
     };
-    let mut report = libcni::repair::repair(runtime, &attachment, mode)?;
+    let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
     // The watcher leaves the saved result alone, so CHECK reports the change until `cnm repair` is run.
-    if let Some(change) = change.filter(|_| mode != RepairMode::HostOnly) {
+    if let Some(change) = change.filter(|_| mode != RepairMode::HostOnly && !report.is_disconnected) {
         if mode != RepairMode::DryRun {
             runtime.cache.update(&attachment)?;
         }
         report.differences.insert(0, change);
     }
 
-    if !report.has_called_repair && !runtime.cache.contains(&attachment) {
-        return Ok(None);
-    }
-    if mode != RepairMode::HostOnly && report.not_checked.is_none() && report.errors.is_empty() {
+    let is_at_saved_path = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
+    let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
+    if mode != RepairMode::HostOnly && is_at_saved_path && is_repaired {
         let ordered = repair_gateway_order(runtime, &attachment, all, mode, &mut report.differences);
         report.errors.extend(ordered.err());
     }
-    Ok(Some((attachment, report)))
+    Ok(report)
 }
 
 /// Orders the default routes of a sandbox with `--gw-priority`. Adds a wrong order to the `differences`.
@@ -201,9 +200,9 @@ fn repair_gateway_order(
 }
 
 /// Says what to do if an attachment cannot be repaired.
-pub fn advice(attachment: &Attachment) -> String {
+pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, netns, args, capabilities, .. } = attachment;
-    if attachment.netns_state() == NetnsState::Deleted {
+    if locator.netns_state(attachment) == NetnsState::Deleted {
         return format!("remove what is left of it: cnm prune {}", quote(network));
     }
     if !container_id.starts_with("cnitool-") {

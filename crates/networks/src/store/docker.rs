@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cni::{Code, Error};
 use ipnet::IpNet;
@@ -33,8 +32,7 @@ pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 pub const PLACEHOLDER: &str = "docker-";
 /// The interface name of placeholders.
 pub const PLACEHOLDER_IFNAME: &str = "address";
-/// How long Docker may need from one step of a container's start to the next one.
-pub const START_TIMEOUT: Duration = Duration::from_secs(60);
+pub use libcni::cache::START_TIMEOUT;
 
 /// A network of Docker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use libcni::cache::Attachment;
 use linux::{HostChange, HostMonitor, Linux};
-use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, network_group};
-use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor};
+use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag};
+use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -16,15 +16,26 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 const OWN_PROGRAMS: [&str; 10] =
     ["bridge", "dnsname", "firewall", "ipvlan", "macvlan", "overlay-agent", "portmap", "ptp", "vlan", "vxlan-overlay"];
 
+/// Something that has happened.
+pub(super) enum Event {
+    Host(HostChange),
+    Firewall(FirewallChange),
+    /// `None` if the kernel has dropped notifications.
+    Sandbox(Option<SandboxChange>),
+    /// A daemon has ended, with the cause for the log.
+    Daemon(String),
+    PodmanNetworks,
+    SavedResults,
+}
+
 /// Which containers are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
-    /// None, except those of changed links, and those whose repair has failed.
+    /// None, except those of changed links and sandboxes, and those whose repair has failed.
     #[default]
     None,
     /// One of each network. If it differs, all of that network.
     Sample,
-    /// All.
     All,
 }
 
@@ -36,18 +47,20 @@ pub(super) struct Suspicion {
     pub(super) links: Vec<Link>,
     /// The indexes of further such links, which [`Suspicion::look_up_links`] adds.
     degraded: BTreeSet<u32>,
+    /// The ids of the network namespaces in which rules of cnm were deleted.
+    pub(super) sandboxes: BTreeSet<i32>,
     /// Whether a link came up or got an address, so that a failed repair may succeed.
     pub(super) has_improved: bool,
-    /// Whether podman has created or removed a network.
     pub(super) has_podman_changed: bool,
+    pub(super) has_new_results: bool,
     /// What has happened, for the log.
     pub(super) causes: BTreeSet<String>,
 }
 
 impl Suspicion {
-    /// Whether nothing is to be checked.
-    pub(super) fn is_empty(&self) -> bool {
-        self.extent == Extent::None && self.links.is_empty() && !self.has_podman_changed
+    /// Whether a container may be cut off.
+    pub(super) fn has_damage(&self) -> bool {
+        self.extent != Extent::None || !self.links.is_empty() || !self.sandboxes.is_empty()
     }
 
     /// What has happened, like `after nft changed the firewall`. `None` if that is unknown.
@@ -56,42 +69,54 @@ impl Suspicion {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Adds a reason to check containers of all networks.
-    pub(super) fn raise(&mut self, extent: Extent, cause: impl Into<String>) {
-        self.extent = self.extent.max(extent);
-        self.causes.insert(cause.into());
-    }
-
-    /// Returns whether the change matters.
-    fn add_firewall_change(&mut self, FirewallChange { damage, sender }: FirewallChange) -> bool {
-        let program = sender.unwrap_or_else(|| "an unknown program".into());
-        if program.starts_with("cnm") || OWN_PROGRAMS.contains(&program.as_str()) {
-            return false;
-        }
-        match damage {
-            FirewallDamage::Possible => self.raise(Extent::Sample, format!("{program} changed the firewall")),
-            FirewallDamage::RulesDeleted => self.raise(Extent::All, format!("{program} deleted firewall rules")),
-            FirewallDamage::TableDeleted => self.raise(
-                Extent::All,
-                format!("{program} deleted the table cnm (rules of the administrator are not restored)"),
-            ),
-        }
-        true
-    }
-
-    /// Returns whether the change matters.
-    fn add_host_change(&mut self, change: HostChange) -> bool {
-        match change {
+    /// Adds an event. Returns its kind, which is the same when it happens again, or `None` if it does not matter.
+    pub(super) fn add(&mut self, event: Event) -> Option<String> {
+        let is_other = |program: &String| !program.starts_with("cnm") && !OWN_PROGRAMS.contains(&program.as_str());
+        let note = |flag: &mut bool, kind: &str| {
+            *flag = true;
+            Some(kind.to_owned())
+        };
+        let (extent, cause) = match event {
             // The container has ended, or it needs a new ADD.
-            HostChange::LinkDeleted(link) if link.kind == LinkKind::Veth && link.group != 0 => return false,
-            HostChange::LinkDeleted(link) => self.links.push(*link),
-            HostChange::LinkDegraded(index) => self.degraded.extend([index]),
-            HostChange::LinkImproved => self.has_improved = true,
-            HostChange::RuleDeleted => self.raise(Extent::Sample, "a routing rule was deleted"),
-            HostChange::ForwardingDisabled => self.raise(Extent::Sample, "forwarding was switched off"),
-            HostChange::Unknown => self.raise(Extent::Sample, "many links changed"),
-        }
-        true
+            Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
+                return None;
+            }
+            Event::Host(HostChange::LinkDeleted(link)) => {
+                // Each container of another program has a veth of another name.
+                let kind = if link.kind == LinkKind::Veth { "veth".into() } else { link.name.clone() };
+                self.links.push(*link);
+                return Some(kind);
+            }
+            Event::Host(HostChange::LinkDegraded(index)) => {
+                return self.degraded.insert(index).then(|| index.to_string());
+            }
+            Event::Host(HostChange::LinkImproved) => return note(&mut self.has_improved, "improved links"),
+            Event::PodmanNetworks => return note(&mut self.has_podman_changed, "podman's networks"),
+            Event::SavedResults => return note(&mut self.has_new_results, "saved results"),
+            Event::Host(HostChange::RuleDeleted) => (Extent::Sample, "a routing rule was deleted".into()),
+            Event::Host(HostChange::ForwardingDisabled) => (Extent::Sample, "forwarding was switched off".into()),
+            Event::Host(HostChange::Unknown) => (Extent::All, "many links changed".into()),
+            Event::Daemon(cause) => (Extent::All, cause),
+            Event::Sandbox(None) => (Extent::All, "containers changed many firewall rules".into()),
+            Event::Sandbox(Some(SandboxChange { netns_id, sender })) => {
+                self.sandboxes.insert(is_other(&sender).then_some(netns_id)?);
+                (Extent::None, "a container deleted firewall rules".into())
+            }
+            Event::Firewall(FirewallChange { damage, sender }) => {
+                let program = Some(sender.unwrap_or_else(|| "an unknown program".into())).filter(is_other)?;
+                match damage {
+                    FirewallDamage::Possible => (Extent::Sample, format!("{program} changed the firewall")),
+                    FirewallDamage::RulesDeleted => (Extent::All, format!("{program} deleted firewall rules")),
+                    FirewallDamage::TableDeleted => (
+                        Extent::All,
+                        format!("{program} deleted the table cnm (rules of the administrator are not restored)"),
+                    ),
+                }
+            }
+        };
+        self.extent = self.extent.max(extent);
+        self.causes.insert(cause.clone());
+        Some(cause)
     }
 
     /// Adds the degraded links that still exist. Call it after a quiet time: a link also goes down when it is deleted.
@@ -105,14 +130,8 @@ impl Suspicion {
 
 /// Whether an attachment needs a link: it is its own, its network has created it, or the configuration names it.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
-    if let Some(owner) = Owner::of_alias(&link.alias) {
-        // DEL changes the group first.
-        return link.group == network_group(&owner.network)
-            && owner == Owner::new(&attachment.network, &attachment.container_id, &attachment.ifname);
-    }
-    let interfaces = attachment.result.as_ref().and_then(|result| result.get("interfaces")?.as_array());
-    is_link_of_network(&attachment.network, &attachment.config, link)
-        || interfaces.into_iter().flatten().any(|other| other["name"] == *link.name && other.get("sandbox").is_none())
+    attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
+        || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
 }
 
 /// Whether a network has created a link, or names it in its `configuration`.
@@ -121,22 +140,20 @@ pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Lin
         || String::from_utf8_lossy(configuration).contains(&format!("\"{}\"", link.name))
 }
 
-/// The sockets for the kernel's notifications.
-pub(super) struct Monitors {
-    host: HostMonitor,
-    /// `None` if the kernel has no nf_tables.
-    firewall: Option<FirewallMonitor>,
-}
+/// The sockets for the kernel's notifications. Those of nf_tables are `None` if the kernel refuses them.
+pub(super) struct Monitors(HostMonitor, Option<FirewallMonitor>, Option<SandboxMonitor>);
 
 impl Monitors {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self { host: HostMonitor::open()?, firewall: FirewallMonitor::open().ok() })
+        Ok(Self(HostMonitor::open()?, FirewallMonitor::open().ok(), SandboxMonitor::open().ok()))
     }
 
-    /// Waits for notifications, and adds them to the suspicion. Returns whether one of them matters.
-    pub(super) fn wait(&mut self, timeout: Duration, suspicion: &mut Suspicion) -> io::Result<bool> {
-        let sockets = [self.host.as_fd()].into_iter().chain(self.firewall.as_ref().map(AsFd::as_fd));
-        let mut sockets: Vec<PollFd<'_>> = sockets.map(|socket| PollFd::new(socket, PollFlags::POLLIN)).collect();
+    /// Waits for notifications.
+    pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<Vec<Event>> {
+        let Self(host, firewall, sandboxes) = self;
+        let all = [Some((*host).as_fd()), firewall.as_ref().map(AsFd::as_fd), sandboxes.as_ref().map(AsFd::as_fd)];
+        let mut sockets =
+            Vec::from_iter(all.into_iter().flatten().map(|socket| PollFd::new(socket, PollFlags::POLLIN)));
         // poll(2) takes milliseconds, and must not return too early.
         let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
         match poll(&mut sockets, timeout) {
@@ -144,13 +161,10 @@ impl Monitors {
             Err(errno) => return Err(errno.into()),
         }
 
-        let mut matters = false;
-        for change in self.host.read()? {
-            matters |= suspicion.add_host_change(change);
-        }
-        for change in self.firewall.as_mut().map_or(Ok(Vec::new()), FirewallMonitor::read)? {
-            matters |= suspicion.add_firewall_change(change);
-        }
-        Ok(matters)
+        let mut events = Vec::from_iter(host.read()?.into_iter().map(Event::Host));
+        events
+            .extend(firewall.as_mut().map_or(Ok(Vec::new()), FirewallMonitor::read)?.into_iter().map(Event::Firewall));
+        events.extend(sandboxes.as_mut().map_or(Ok(Vec::new()), SandboxMonitor::read)?.into_iter().map(Event::Sandbox));
+        Ok(events)
     }
 }

@@ -1,9 +1,9 @@
 //! What could not be repaired, and when it is tried again.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use libcni::cache::Attachment;
+use model::Owner;
 use system::log;
 
 /// The pause before the first retry. It doubles with each further one.
@@ -14,21 +14,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Something that is repaired.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Subject {
     /// An attachment.
-    Endpoint { network: String, container_id: String, ifname: String },
+    Endpoint(Owner),
     /// A network with `ingress` in which this host has no container.
     Ingress { network: String },
     /// The overlays that podman has created or removed.
     PodmanNetworks,
-}
-
-impl Subject {
-    pub(super) fn of(attachment: &Attachment) -> Self {
-        let Attachment { network, container_id, ifname, .. } = attachment;
-        Self::Endpoint { network: network.clone(), container_id: container_id.clone(), ifname: ifname.clone() }
-    }
 }
 
 struct Failure {
@@ -40,25 +33,28 @@ struct Failure {
 
 /// The failures that last.
 #[derive(Default)]
-pub(super) struct Failures(BTreeMap<Subject, Failure>);
+pub(super) struct Failures(HashMap<Subject, Failure>);
 
 impl Failures {
-    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. Returns
-    /// whether the subject had no failure before.
-    pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) -> bool {
+    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. A `message`
+    /// that is empty is not logged.
+    pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) {
         let now = Instant::now();
         let previous = self.0.remove(&subject);
-        let is_first = previous.is_none();
         let pause = previous.as_ref().map_or(FIRST_PAUSE, |failure| LONGEST_PAUSE.min(failure.pause * 2));
         let logged = match previous.map(|failure| failure.logged) {
             Some((text, time)) if text == message && now < time + REMINDER_INTERVAL => (text, time),
+            _ if message.is_empty() => (message, now),
             _ => {
                 log::error(causes.map_or_else(|| message.clone(), |causes| format!("{message} ({causes})")));
                 (message, now)
             }
         };
         self.0.insert(subject, Failure { pause, retry_at: now + pause, logged });
-        is_first
+    }
+
+    pub(super) fn contains(&self, subject: &Subject) -> bool {
+        self.0.contains_key(subject)
     }
 
     /// Forgets the failure of a subject. Returns whether it had one.

@@ -1,13 +1,13 @@
 //! `cnm repair --watch`: sleeps on the kernel's notifications, and repairs what other programs have deleted.
 //!
-//! `events`, `daemons` and `podman_files` find out what may be broken, `round` repairs it, and `failures` has what is
-//! tried again. This module decides when.
+//! `events` and `polled` find out what may be broken, `schedule` decides when `round` repairs it, and `failures` has
+//! what is tried again.
 
-mod daemons;
 mod events;
 mod failures;
-mod podman_files;
+mod polled;
 mod round;
+mod schedule;
 
 use std::convert::Infallible;
 use std::sync::mpsc;
@@ -16,24 +16,17 @@ use std::time::{Duration, Instant};
 use cni::Error;
 use libcni::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
-use system::log;
+use system::{lock, log};
 
-use daemons::Daemons;
-use events::{Extent, Monitors, Suspicion};
+use events::{Event, Monitors, Suspicion};
 use failures::Failures;
-use podman_files::PodmanFiles;
-use round::Round;
+use round::{Known, Round};
+use schedule::{SAMPLE_INTERVAL, Schedule};
 
-/// A repair waits until no notification has come for this time: programs change the firewall in several steps.
-const QUIET_TIME: Duration = Duration::from_millis(100);
-/// It does not wait longer than this.
-const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The pause after a repair. It limits the work against a program that deletes the rules again and again.
-const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// How often one container of each network is checked. The legacy iptables sends no notifications.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-/// How often all containers are checked.
-const FULL_INTERVAL: Duration = Duration::from_secs(600);
+/// A container whose lock is taken keeps the others waiting only this long.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an ADD may take. Damage can hit a container that has no saved result yet.
+const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
 ///
@@ -42,101 +35,53 @@ const FULL_INTERVAL: Duration = Duration::from_secs(600);
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
     let failed = |error| Error::internal(format!("cannot read the kernel's notifications: {error}"));
     let mut monitors = Monitors::open().map_err(failed)?;
+    let polled = polled::start(runtime.cache.clone()).map_err(failed)?;
     let (upgrade, upgrades) = mpsc::channel();
     watch_binary(move |binary| drop(upgrade.send(binary)));
+    lock::set_timeout(LOCK_TIMEOUT);
 
+    let mut schedule = Schedule::new(Instant::now());
+    let (mut suspicion, mut failures, mut known) = (Suspicion::default(), Failures::default(), Known::default());
+    let mut last_damage: Option<Instant> = None;
     let mut is_first_round = true;
-    let mut schedule = Schedule::new();
-    let mut suspicion = Suspicion::default();
-    let mut failures = Failures::default();
-    let mut daemons = Daemons::new();
-    let mut podman_files = PodmanFiles::new();
     loop {
-        let timeout = schedule.next_round(&failures).saturating_duration_since(Instant::now());
-        let has_event = monitors.wait(timeout.min(UPGRADE_INTERVAL), &mut suspicion).map_err(failed)?;
-        if daemons.check(&mut suspicion) | podman_files.check(&mut suspicion) | has_event {
-            schedule.note_event();
-        }
+        let timeout = schedule.next_round(failures.next_retry()).saturating_duration_since(Instant::now());
+        let events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(failed)?.into_iter().chain(polled.try_iter());
+        let may_be_hit = last_damage.is_some_and(|time| time.elapsed() < LONGEST_ADD);
+        let events = events.filter(|event| may_be_hit || !matches!(event, Event::SavedResults));
+        events.filter_map(|event| suspicion.add(event)).for_each(|kind| schedule.note_event(kind, Instant::now()));
         if let Ok(binary) = upgrades.try_recv() {
             log::error(format!("cannot execute the new binary: {}", binary.execute(&[])));
         }
-        if Instant::now() < schedule.next_round(&failures) {
+        let start = Instant::now();
+        if start < schedule.next_round(failures.next_retry()) {
             continue;
         }
 
         let mut suspicion = std::mem::take(&mut suspicion);
-        suspicion.extent = suspicion.extent.max(schedule.begin_round());
         suspicion.look_up_links();
+        last_damage = last_damage.max(suspicion.has_damage().then_some(start));
+        suspicion.extent = suspicion.extent.max(schedule.begin_round(start));
         if suspicion.has_improved {
             failures.hurry();
         }
         let has_retry = failures.next_retry().is_some_and(|time| time <= Instant::now());
-        if suspicion.is_empty() && !has_retry {
+        if !(suspicion.has_damage() || suspicion.has_podman_changed || suspicion.has_new_results || has_retry) {
+            schedule.end_round(start, start, None);
             continue;
         }
 
-        let start = Instant::now();
-        match (Round { runtime: runtime.batched(), network, suspicion, failures: &mut failures }).run() {
-            Ok(true) => {
-                schedule.not_before = start + PAUSE_AFTER_REPAIR;
-                daemons.note_repair();
-            }
-            Ok(false) => {}
-            Err(error) => {
-                log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                failures = Failures::default();
-                schedule.next_full = start + SAMPLE_INTERVAL;
-            }
+        suspicion.has_new_results = may_be_hit;
+        let outcome = Round { runtime: runtime.batched(), network, suspicion, failures: &mut failures }.run(&mut known);
+        schedule.end_round(start, Instant::now(), Some(outcome == Ok(true)));
+        if let Err(error) = outcome {
+            log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
+            failures = Failures::default();
+            schedule.next_full = start + SAMPLE_INTERVAL;
         }
         // Not earlier: the first round repairs damage without knowing its cause.
         if std::mem::take(&mut is_first_round) {
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
-        }
-    }
-}
-
-/// When the next round begins.
-struct Schedule {
-    /// The times of the first and the last notification since the last round.
-    events: Option<(Instant, Instant)>,
-    next_sample: Instant,
-    next_full: Instant,
-    not_before: Instant,
-}
-
-impl Schedule {
-    /// All containers are checked at once: the watcher has missed what happened before its start.
-    fn new() -> Self {
-        let now = Instant::now();
-        Self { events: None, next_sample: now, next_full: now, not_before: now }
-    }
-
-    fn note_event(&mut self) {
-        let now = Instant::now();
-        self.events = Some((self.events.map_or(now, |(first, _)| first), now));
-    }
-
-    fn next_round(&self, failures: &Failures) -> Instant {
-        let periodic = self.next_sample.min(self.next_full);
-        let time = match self.events {
-            Some((first, last)) => (last + QUIET_TIME).min(first + LONGEST_DELAY),
-            None => failures.next_retry().map_or(periodic, |retry| retry.min(periodic)),
-        };
-        time.max(self.not_before)
-    }
-
-    /// Returns the periodic check that is due.
-    fn begin_round(&mut self) -> Extent {
-        let now = Instant::now();
-        self.events = None;
-        if now >= self.next_full {
-            (self.next_sample, self.next_full) = (now + SAMPLE_INTERVAL, now + FULL_INTERVAL);
-            Extent::All
-        } else if now >= self.next_sample {
-            self.next_sample = now + SAMPLE_INTERVAL;
-            Extent::Sample
-        } else {
-            Extent::None
         }
     }
 }

@@ -1,22 +1,27 @@
 //! One round of the watcher: selects the containers that may be cut off, repairs them, and logs it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::SystemTime;
 
-use cni::Error;
-use libcni::cache::{Attachment, NetnsState};
+use cni::{Code, Error};
+use libcni::cache::Attachment;
 use libcni::container;
+use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
+use model::Owner;
 use system::log;
 
 use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
 use super::failures::{Failures, Subject};
 use crate::ingress;
-use crate::repair::follow_podman;
-use crate::repair::{Outcome, repair_attachments};
+use crate::repair::{Outcome, follow_podman, repair_attachments};
 
 /// How many names of networks a line of the log has.
 const NAMES_IN_LOG: usize = 5;
+
+/// The attachments of the last round, with the times at which they were saved.
+pub(super) type Known = HashSet<(Owner, Option<SystemTime>)>;
 
 /// What a round works with.
 pub(super) struct Round<'a> {
@@ -27,38 +32,18 @@ pub(super) struct Round<'a> {
     pub(super) failures: &'a mut Failures,
 }
 
-/// A difference that is gone.
-struct Repaired {
-    network: String,
-    difference: Error,
-}
+/// The networks of the repaired attachments, with their first differences.
+type Repaired = Vec<(String, Error)>;
 
 impl Round<'_> {
     /// Repairs what is suspected, and what is due for a retry. Returns whether something was repaired.
     ///
     /// # Errors
     /// If the saved results or the networks cannot be read.
-    pub(super) fn run(mut self) -> Result<bool, Error> {
-        let mut attachments = self.runtime.attachments()?;
-        // Without a result, ADD has not ended. A container without a network namespace has.
-        attachments.retain(|attachment| {
-            self.is_watched(&attachment.network)
-                && !attachment.is_loopback()
-                && attachment.result.is_some()
-                && attachment.netns_state() == NetnsState::Exists
-        });
-        let subjects: BTreeSet<Subject> = attachments.iter().map(Subject::of).collect();
-        self.failures.retain(|subject| !matches!(subject, Subject::Endpoint { .. }) || subjects.contains(subject));
-
-        let samples = if self.suspicion.extent == Extent::Sample { samples(&attachments) } else { BTreeSet::new() };
-        let mut selected = Vec::new();
-        let mut rest = Vec::new();
-        for attachment in attachments {
-            let subject = Subject::of(&attachment);
-            let is_selected =
-                self.is_suspected(&attachment) || samples.contains(&subject) || self.failures.is_due(&subject);
-            if is_selected { selected.push(attachment) } else { rest.push(attachment) }
-        }
+    pub(super) fn run(mut self, known: &mut Known) -> Result<bool, Error> {
+        let (mut selected, mut rest) = self.select(known)?;
+        let samples = if self.suspicion.extent == Extent::Sample { self.samples(&rest) } else { HashSet::new() };
+        selected.extend(rest.extract_if(.., |attachment| samples.contains(&attachment.owner())));
         let (mut repaired, damaged) = self.repair(&selected);
 
         // What has hit the sample of a network may have hit its other containers.
@@ -75,35 +60,78 @@ impl Round<'_> {
         self.network.is_none_or(|name| name == network)
     }
 
-    fn is_suspected(&self, attachment: &Attachment) -> bool {
-        self.suspicion.extent == Extent::All || self.suspicion.links.iter().any(|link| needs_link(attachment, link))
+    /// The running containers of cnm that are suspected or due for a retry, and the others.
+    fn select(&mut self, known: &mut Known) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
+        let (mut selected, mut rest, mut subjects) = (Vec::new(), Vec::new(), HashSet::new());
+        let (attachments, locator, earlier) = (self.runtime.attachments()?, Locator::default(), std::mem::take(known));
+        let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
+        for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
+            let endpoint = locator.locate(&attachment);
+            let is_own = matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
+            if !is_own || endpoint.netns_state != NetnsState::Exists {
+                continue;
+            }
+
+            let subject = Subject::Endpoint(attachment.owner());
+            let version = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
+            let is_selected = *extent == Extent::All
+                || self.failures.is_due(&subject)
+                || (*has_new_results && !earlier.contains(&version))
+                || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
+                || links.iter().any(|link| needs_link(&attachment, link));
+            known.insert(version);
+            subjects.insert(subject);
+            if is_selected { selected.push(attachment) } else { rest.push(attachment) }
+        }
+        self.failures.retain(|subject| !matches!(subject, Subject::Endpoint(_)) || subjects.contains(subject));
+        Ok((selected, rest))
     }
 
-    /// Returns what it has repaired, and the networks with a difference, except for failures that are known.
-    fn repair(&mut self, attachments: &[Attachment]) -> (Vec<Repaired>, BTreeSet<String>) {
+    /// One attachment of each configuration: one without a failure, and with published ports, which need the most rules.
+    fn samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
+        let mut sorted = Vec::from_iter(attachments);
+        sorted.sort_by_cached_key(|attachment| {
+            let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
+            let is_intact = !self.failures.contains(&Subject::Endpoint(attachment.owner()));
+            (is_intact, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
+        });
+        let last: HashMap<_, _> = sorted.into_iter().map(|one| ((&one.network, &one.config), one)).collect();
+        last.into_values().map(Attachment::owner).collect()
+    }
+
+    /// Returns what it has repaired, and the networks that may have a difference, except for failures that are known.
+    fn repair(&mut self, attachments: &[Attachment]) -> (Repaired, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let (mut repaired, mut damaged) = (Vec::new(), BTreeSet::new());
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
-            let (subject, network) = (Subject::of(attachment), attachment.network.clone());
-            let name = || format!("{} in network {}", container::describe(attachment), attachment.network);
+            let (subject, network) = (Subject::Endpoint(attachment.owner()), &attachment.network);
+            let name = format!("{} in network {network}", container::describe(attachment));
+            let is_known = self.failures.contains(&subject);
             match outcome {
+                // The runtime deletes the saved result a moment after the interface.
+                Outcome::Failed(errors)
+                    if !is_known && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
+                {
+                    self.failures.add(subject, String::new(), None);
+                }
                 Outcome::Failed(errors) => {
-                    let errors: Vec<String> = errors.iter().map(one_line).collect();
-                    let message = format!("cannot repair {}, trying again: {}", name(), errors.join("; "));
-                    if self.failures.add(subject, message, self.suspicion.describe_causes()) {
-                        damaged.insert(network);
+                    let message = format!("cannot repair {name}, trying again: {}", one_line(&errors));
+                    self.failures.add(subject, message, self.suspicion.describe_causes());
+                    if is_known {
+                        continue;
                     }
                 }
                 Outcome::Repaired(differences) => {
                     self.failures.remove(&subject);
-                    damaged.insert(network.clone());
-                    repaired.extend(differences.into_iter().next().map(|difference| Repaired { network, difference }));
+                    repaired.extend(differences.into_iter().next().map(|difference| (network.clone(), difference)));
                 }
-                Outcome::Intact if self.failures.remove(&subject) => log::info(format!("{} is intact again", name())),
-                Outcome::Intact | Outcome::NotChecked(_) | Outcome::Disconnected => {
-                    self.failures.remove(&subject);
+                Outcome::Intact => {
+                    self.failures.remove(&subject).then(|| log::info(format!("{name} is intact again")));
+                    continue;
                 }
+                Outcome::NotChecked(_) | Outcome::Disconnected => _ = self.failures.remove(&subject),
             }
+            damaged.insert(network.clone());
         }
         (repaired, damaged)
     }
@@ -124,8 +152,7 @@ impl Round<'_> {
         if errors.is_empty() {
             self.failures.remove(&Subject::PodmanNetworks);
         } else {
-            let errors: Vec<String> = errors.iter().map(one_line).collect();
-            let message = format!("cannot follow podman's networks, trying again: {}", errors.join("; "));
+            let message = format!("cannot follow podman's networks, trying again: {}", one_line(&errors));
             self.failures.add(Subject::PodmanNetworks, message, None);
         }
         created
@@ -137,13 +164,13 @@ impl Round<'_> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|subject| match subject {
             Subject::Ingress { network } => networks.iter().any(|other| other.name == *network),
-            Subject::Endpoint { .. } | Subject::PodmanNetworks => true,
+            Subject::Endpoint(_) | Subject::PodmanNetworks => true,
         });
 
-        let Suspicion { causes, links, .. } = &self.suspicion;
+        let Suspicion { extent, causes, links, .. } = &self.suspicion;
         for network in networks {
             let (name, subject) = (&network.name, Subject::Ingress { network: network.name.clone() });
-            let has_cause = !causes.is_empty()
+            let has_cause = (*extent != Extent::None && !causes.is_empty())
                 || created.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
             if !self.is_watched(name) || !(has_cause || self.failures.is_due(&subject)) {
@@ -154,7 +181,7 @@ impl Round<'_> {
                 Ok(()) if self.failures.remove(&subject) => log::info(format!("network {name} is intact again")),
                 Ok(()) => {}
                 Err(error) => {
-                    let message = format!("cannot repair network {name}, trying again: {}", one_line(&error));
+                    let message = format!("cannot repair network {name}, trying again: {}", one_line(&[error]));
                     self.failures.add(subject, message, self.suspicion.describe_causes());
                 }
             }
@@ -163,40 +190,21 @@ impl Round<'_> {
     }
 
     /// Writes one line for all that was repaired.
-    fn log(&self, repaired: &[Repaired]) {
-        let Some(first) = repaired.first() else { return };
-        let networks: BTreeSet<&str> = repaired.iter().map(|repaired| repaired.network.as_str()).collect();
+    fn log(&self, repaired: &Repaired) {
+        let Some((_, first)) = repaired.first() else { return };
+        let networks: BTreeSet<&str> = repaired.iter().map(|(network, _)| network.as_str()).collect();
         let mut names = networks.iter().take(NAMES_IN_LOG).copied().collect::<Vec<_>>().join(", ");
         if networks.len() > NAMES_IN_LOG {
             names.push_str(&format!(" and {} more networks", networks.len() - NAMES_IN_LOG));
         }
 
         let cause = self.suspicion.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
-        let connections = if repaired.len() == 1 { "connection" } else { "connections" };
-        log::warn(format!(
-            "repaired {} {connections} in {names}{cause}: {}",
-            repaired.len(),
-            one_line(&first.difference)
-        ));
+        let (count, first) = (repaired.len(), one_line(std::slice::from_ref(first)));
+        let connections = if count == 1 { "connection" } else { "connections" };
+        log::warn(format!("repaired {count} {connections} in {names}{cause}: {first}"));
     }
 }
 
-/// One attachment of each network: that with the most capabilities, because published ports need the most rules.
-fn samples(attachments: &[Attachment]) -> BTreeSet<Subject> {
-    let weight = |attachment: &Attachment| {
-        let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
-        (ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
-    };
-    let mut by_network: BTreeMap<&str, &Attachment> = BTreeMap::new();
-    for attachment in attachments {
-        let sample = by_network.entry(&attachment.network).or_insert(attachment);
-        if weight(attachment) > weight(sample) {
-            *sample = attachment;
-        }
-    }
-    by_network.into_values().map(Subject::of).collect()
-}
-
-fn one_line(error: &Error) -> String {
-    error.to_string().replace(char::is_control, " ")
+fn one_line(errors: &[Error]) -> String {
+    Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
 }

@@ -45,7 +45,7 @@ fn start_containerd(network: &Value) -> (Containerd, Sandbox, Snapshot) {
 }
 
 /// Publishes a port of the host by TCP and UDP.
-fn with_published_port(mut pod: PodConfig, host: i32, container: i32) -> PodConfig {
+pub(crate) fn with_published_port(mut pod: PodConfig, host: i32, container: i32) -> PodConfig {
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let mapping =
             PortMapping { protocol: protocol.into(), container_port: container, host_port: host, ..Default::default() };

@@ -18,6 +18,7 @@ mod overlay;
 mod podman;
 mod podman5;
 mod units;
+mod watcher;
 
 use std::net::IpAddr;
 

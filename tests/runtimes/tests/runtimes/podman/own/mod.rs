@@ -139,36 +139,32 @@ fn podman_and_cnm_use_the_same_networks() {
     assert_eq!(podman.command("network ls --quiet").trim(), "podman");
 }
 
-/// Containers that the reference plugins have connected are repaired, too.
 #[test]
 fn cnm_repairs_connections_of_podman() {
-    for attached_by in [Plugins::under_test(), Plugins::reference()] {
-        let podman = Podman::new();
-        let outside = podman.outside();
-        podman.use_plugins(&attached_by);
-        let containers =
-            [podman.run_container("web", PUBLISHED), podman.run_container("db", "-p 9090:80 -p 9090:80/udp")];
-        let ids = ["web", "db"].map(|name| id(&podman, name));
-        podman.use_plugins(podman.plugins());
-        let servers = containers.each_ref().map(|container| container.echo_on(80));
-        let networks = podman.file("net.d");
-        let variables = [("NETCONFPATH", networks.as_str()), ("CNI_PATH", podman.plugins().directory())];
-        let repair = || podman.try_cnm(&variables, "repair").expect_success();
-        assert_eq!(repair(), "2 connections are intact\n");
-        for command in ["nft flush ruleset", "ip link delete cni-podman0"] {
-            podman.run(command);
-            let text = repair();
-            assert!(text.contains("podman: eth0 of web repaired\n"), "{command}: {text}");
-            for port in [8080, 9090] {
-                assert_answers(&outside, (UPLINK[0], port));
-            }
-            containers[0].assert_reaches("198.51.100.2");
-            assert_eq!(repair(), "2 connections are intact\n", "{command}");
+    let podman = Podman::new();
+    let outside = podman.outside();
+    let containers = [podman.run_container("web", PUBLISHED), podman.run_container("db", "-p 9090:80 -p 9090:80/udp")];
+    let ids = ["web", "db"].map(|name| id(&podman, name));
+    let servers = containers.each_ref().map(|container| container.echo_on(80));
+    let networks = podman.file("net.d");
+    let variables = [("NETCONFPATH", networks.as_str()), ("CNI_PATH", podman.plugins().directory())];
+    let repair = || podman.try_cnm(&variables, "repair").expect_success();
+    assert_eq!(repair(), "2 connections are intact\n");
+
+    for command in ["nft flush ruleset", "ip link delete cni-podman0"] {
+        podman.run(command);
+        let text = repair();
+        assert!(text.contains("podman: eth0 of web repaired\n"), "{command}: {text}");
+        for port in [8080, 9090] {
+            assert_answers(&outside, (UPLINK[0], port));
         }
-        drop((containers, servers));
-        for name in ["web", "db"] {
-            podman.remove_container(name);
-        }
-        assert_nothing_left(&podman, &ids);
+        containers[0].assert_reaches("198.51.100.2");
+        assert_eq!(repair(), "2 connections are intact\n", "{command}");
     }
+
+    drop((containers, servers));
+    for name in ["web", "db"] {
+        podman.remove_container(name);
+    }
+    assert_nothing_left(&podman, &ids);
 }

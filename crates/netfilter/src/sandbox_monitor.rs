@@ -1,0 +1,91 @@
+//! Watches the tables that cnm has in sandboxes. A container that flushes its own firewall deletes them.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, BorrowedFd};
+
+use netlink::Netlink;
+use nix::libc::ENOBUFS;
+
+use crate::notifications::NFTABLES_GROUP;
+use crate::wire::{Event, Notification};
+use crate::{dns_redirection, ingress_target};
+
+/// How many datagrams one call reads at most. A container can send them without end.
+const MAX_DATAGRAMS: usize = 10_000;
+
+/// A transaction that has deleted rules of cnm in a sandbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SandboxChange {
+    /// The id that the host has for the network namespace.
+    pub netns_id: i32,
+    /// The name of the program that has sent it.
+    pub sender: String,
+}
+
+/// A socket for the notifications of nf_tables in all network namespaces that have an id on the host.
+#[derive(Debug)]
+pub struct SandboxMonitor {
+    socket: Netlink,
+    /// The namespaces with a deletion whose transaction has not ended.
+    damaged: BTreeSet<i32>,
+}
+
+impl SandboxMonitor {
+    /// Subscribes to the notifications.
+    ///
+    /// # Errors
+    /// Without `CAP_NET_BROADCAST`, or if the kernel has no netfilter.
+    pub fn open() -> io::Result<Self> {
+        let mut socket = Netlink::open(netlink::NETFILTER)?;
+        socket.join(NFTABLES_GROUP)?;
+        socket.socket().set_listen_all_namespaces(true)?;
+        Ok(Self { socket, damaged: BTreeSet::new() })
+    }
+
+    /// Reads the notifications that have arrived. Does not wait. `None` stands for some that the kernel has dropped.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn read(&mut self) -> io::Result<Vec<Option<SandboxChange>>> {
+        let mut changes = Vec::new();
+        for _ in 0..MAX_DATAGRAMS {
+            match self.read_datagram(&mut changes) {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.raw_os_error() == Some(ENOBUFS) => changes.push(None),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(changes)
+    }
+
+    fn read_datagram(&mut self, changes: &mut Vec<Option<SandboxChange>>) -> io::Result<()> {
+        let Self { socket, damaged } = self;
+        let netns_id = socket.next_netns_id()?;
+        let received = socket.receive_now(|message| {
+            let Some((netns_id, Notification { table, event })) = netns_id.zip(Notification::read(&message)) else {
+                return true;
+            };
+            match event {
+                Event::Committed { program } if damaged.remove(&netns_id) => {
+                    changes.push(Some(SandboxChange { netns_id, sender: program }));
+                }
+                Event::TableDeleted | Event::ChainDeleted | Event::RuleDeleted | Event::ElementsDeleted { .. }
+                    if table == dns_redirection::TABLE.name || table.starts_with(ingress_target::TABLE_PREFIX) =>
+                {
+                    damaged.insert(netns_id);
+                }
+                _ => {}
+            }
+            true
+        });
+        received.map(drop)
+    }
+}
+
+impl AsFd for SandboxMonitor {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.socket().as_fd()
+    }
+}

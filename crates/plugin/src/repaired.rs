@@ -1,0 +1,143 @@
+//! Lets the objects that REPAIR of a chained plugin has restored end with their endpoint.
+//!
+//! The chained plugin's DEL may not remove them: the runtime may have called it a moment before, or calls the reference
+//! plugin of that name. But the driver's DEL comes last, and is that of cnm. So REPAIR first writes the plugin's
+//! [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC execute them.
+//!
+//! The first line of a file is the container id and the interface name. Each other line is a cleanup.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cni::{Attachment, Code, Error};
+use lifecycle::Failures;
+use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
+use system::file::{self, Access, Durability, file_names};
+
+/// The directories of the files. The pod of Kubernetes shares only the first one with the host. The second one is for
+/// rootless users and a full disk.
+const DIRECTORIES: [&str; 2] = ["/var/lib/cni/repaired", "/run/cni/repaired"];
+/// The extension of a file until it is complete.
+const TEMPORARY: &str = "new";
+
+/// Adds cleanups to the file of an endpoint.
+///
+/// # Errors
+/// If it cannot be written.
+pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
+    let write = |directory: &str| {
+        let path = Path::new(directory).join(owner.tag().to_string());
+        let mut all = read(&path).map(|(_, recorded)| recorded).unwrap_or_default();
+        if cleanups.iter().all(|cleanup| all.contains(cleanup)) {
+            return Ok(());
+        }
+        all.retain(|cleanup| !cleanups.contains(cleanup));
+        let lines: String = cleanups.iter().chain(&all).map(|cleanup| print(cleanup) + "\n").collect();
+        let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
+        // Public, because other programs share the parent directory, which may be missing.
+        file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Public, Durability::Volatile)
+    };
+    let [first, second] = DIRECTORIES;
+    write(first).or_else(|_| write(second)).map_err(|error| io_error("write to", Path::new(second), &error))
+}
+
+/// DEL: executes the cleanups of an endpoint, and deletes its file.
+///
+/// # Errors
+/// Everything that could not be removed. Then the file stays.
+pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+    let directories = DIRECTORIES.into_iter().map(Path::new).filter(|directory| directory.exists());
+    let mut paths = directories.map(|directory| directory.join(owner.tag().to_string()));
+    paths.try_for_each(|path| execute(kernel, &owner.network, &path))
+}
+
+/// GC: like [`clean_up`], for the endpoints of a network that are not `valid`.
+///
+/// # Errors
+/// Everything that could not be removed.
+pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
+    let mut failures = Failures::default();
+    for directory in DIRECTORIES.map(Path::new) {
+        let mut paths: Vec<PathBuf> = Vec::new();
+        for name in file_names(directory).unwrap_or_default() {
+            paths.extend(name.starts_with(&OwnerTag::network_hash(network)).then(|| directory.join(name)));
+        }
+        for path in paths.iter().map(|path| path.with_extension("")) {
+            if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
+                failures.add(execute(kernel, network, &path));
+            }
+        }
+    }
+    failures.into_result()
+}
+
+/// Executes the cleanups in a file, and deletes it.
+fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Error> {
+    if let Some((Attachment { container_id, ifname }, cleanups)) = read(path) {
+        lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;
+    }
+
+    for path in [&path.with_extension(TEMPORARY), path].into_iter().filter(|path| path.exists()) {
+        file::remove(path).map_err(|error| io_error("delete", path, &error))?;
+    }
+    // Ignore errors: other endpoints have files.
+    let _ = path.parent().map(fs::remove_dir);
+    Ok(())
+}
+
+/// Reads a file. `None` if it is missing, or empty after a power failure.
+fn read(path: &Path) -> Option<(Attachment, Vec<Cleanup>)> {
+    let text = fs::read_to_string(path).ok()?;
+    let mut lines = text.lines();
+    let (container_id, ifname) = lines.next()?.split_once(' ')?;
+    Some((Attachment { container_id: container_id.into(), ifname: ifname.into() }, lines.filter_map(parse).collect()))
+}
+
+fn print(cleanup: &Cleanup) -> String {
+    match cleanup {
+        Cleanup::Firewall(PluginRules::Driver) => "driver".into(),
+        Cleanup::Firewall(PluginRules::Portmap) => "portmap".into(),
+        Cleanup::Firewall(PluginRules::Firewall) => "firewall".into(),
+        Cleanup::Shaping => "bandwidth".into(),
+        Cleanup::Dns => "dnsname".into(),
+        Cleanup::SourceRouting => "sbr".into(),
+        Cleanup::IngressTarget => "ingress".into(),
+        Cleanup::Tuning(directory) => format!("tuning {directory}"),
+        Cleanup::VrfPort(name) => format!("vrf {name}"),
+    }
+}
+
+/// Parses a line. `None` if a later release has written it.
+fn parse(line: &str) -> Option<Cleanup> {
+    Some(match line.split_once(' ').unwrap_or((line, "")) {
+        ("driver", _) => Cleanup::Firewall(PluginRules::Driver),
+        ("portmap", _) => Cleanup::Firewall(PluginRules::Portmap),
+        ("firewall", _) => Cleanup::Firewall(PluginRules::Firewall),
+        ("bandwidth", _) => Cleanup::Shaping,
+        ("dnsname", _) => Cleanup::Dns,
+        ("sbr", _) => Cleanup::SourceRouting,
+        ("ingress", _) => Cleanup::IngressTarget,
+        ("tuning", directory) => Cleanup::Tuning(directory.into()),
+        ("vrf", name) => Cleanup::VrfPort(name.into()),
+        _ => return None,
+    })
+}
+
+fn io_error(verb: &str, path: &Path, error: &io::Error) -> Error {
+    Error::new(Code::Io, format!("cannot {verb} {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_written_as_they_were_read() {
+        let lines = "driver\nportmap\nfirewall\nbandwidth\ndnsname\nsbr\ningress\ntuning /run/my files\nvrf blue";
+        for line in lines.lines() {
+            assert_eq!(print(&parse(line).unwrap()), line);
+        }
+        assert_eq!(parse("later"), None);
+    }
+}
