@@ -65,7 +65,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         let mut network = Network::default();
         let mut has_differences = false;
         for (attachment, container) in containers.remove(name.as_str()).unwrap_or_default() {
-            has_differences |= !container.problems.is_empty() && locator.locate(attachment).is_in_use();
+            has_differences |= !container.problems.is_empty() && locator.netns_state(attachment) != NetnsState::Deleted;
             network.containers.push(container);
         }
         match configurations.iter().find(|network| network.name == name) {

@@ -30,6 +30,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if report.problems.is_empty() {
         text += &format!("\n{}\n", style.green("no problems"));
     }
+    text += &unchecked_text(report.networks.iter().map(|network| network.unchecked).sum());
     Ok(Output::new(text, json!(report)).with_problems(!report.problems.is_empty()))
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
-    let NetworkReport { network, has_status, problems } = health::examine_network(runtime, argument)?;
+    let NetworkReport { network, has_status, problems, unchecked } = health::examine_network(runtime, argument)?;
 
     let mut text = if problems.is_empty() {
         style.green(&format!("{} is ready", network.name))
@@ -56,15 +57,27 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
             network.version
         );
     }
-    text += &format!("\n{}", problems_text(&problems, style));
+    text += &format!("\n{}{}", problems_text(&problems, style), unchecked_text(unchecked));
 
     let mut json = json!({"network": network.name, "ready": problems.is_empty(), "asked": has_status});
     if !problems.is_empty() {
         json["problems"] = json!(problems);
+    }
+    if unchecked > 0 {
+        json["unchecked"] = json!(unchecked);
     }
     Ok(Output::new(text, json).with_problems(!problems.is_empty()))
 }
 
 fn problems_text(problems: &[Problem], style: Style) -> String {
     problems.iter().map(|problem| style.problem(&problem.msg, &problem.details)).collect()
+}
+
+fn unchecked_text(count: usize) -> String {
+    let containers = if count == 1 { "container was" } else { "containers were" };
+    if count == 0 {
+        String::new()
+    } else {
+        format!("{count} {containers} not checked: `cnm repair --dry-run` says why\n")
+    }
 }

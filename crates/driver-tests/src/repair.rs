@@ -6,7 +6,7 @@ use crate::check::Tamper;
 use crate::failures::Failures;
 use crate::request::CONTAINER;
 use crate::setup::TestSetup;
-use crate::test_host::{DelInput, ERRNO, attached_hosts};
+use crate::test_host::{DelInput, ERRNO, TestHost, attached_hosts};
 
 /// REPAIR changes nothing after ADD. After each change by another program it restores the state, also if the first
 /// REPAIR was killed or has failed. Afterwards DEL removes everything.
@@ -55,20 +55,23 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
                 }
                 failures.expect_ok(&format!("{what}: CHECK"), host.check(CONTAINER, result));
                 if fault == Fault::Never {
-                    // Without the bridge: another program may have replaced it, which the alias then says.
-                    let state =
-                        Vec::from_iter(host.removable_state().iter().map(|line| line.replace("foreign:cni0 ", "")));
-                    failures.expect_same_state(&what, &attached.after.removable_state(), &state);
+                    // Without the bridge: another program may have replaced it.
+                    failures.expect_same_state(&what, &attached.after.removable_state(), &state_of(&host));
                 }
                 let input = DelInput { netns: true, prev_result: Some(result) };
                 failures.expect_ok(&format!("{what}: DEL"), host.del(CONTAINER, input, Fault::Never).result);
                 failures.expect_same_state(
                     &format!("{what}: DEL"),
                     &attached.before.removable_state(),
-                    &host.removable_state(),
+                    &state_of(&host),
                 );
             }
         }
     }
     failures.assert_none();
+}
+
+/// The state that DEL removes, without the note in aliases that another program has replaced the bridge.
+fn state_of<S: TestSetup>(host: &TestHost<S>) -> Vec<String> {
+    host.removable_state().iter().map(|line| line.replace("foreign:cni0 ", "")).collect()
 }

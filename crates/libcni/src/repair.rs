@@ -78,7 +78,9 @@ pub fn repair(
     for plugin in &network.plugins {
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.kind);
-        if is_own && endpoint.link_state == LinkState::Foreign {
+        // The driver of another project would call any IPAM plugin.
+        let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
+        if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());
             continue;
         }
@@ -94,7 +96,7 @@ pub fn repair(
             report.differences.extend(difference);
         } else if !is_proved {
             report.errors.extend(difference);
-        } else if difference.is_some() || mode == RepairMode::Everything {
+        } else if difference.is_some() || (is_own && mode == RepairMode::Everything) {
             if lock.is_none() {
                 // The driver's DEL waits for the lock, and then removes what was restored. It may have come first.
                 lock = Some(lock_endpoint(&attachment.owner())?);
@@ -110,6 +112,12 @@ pub fn repair(
         }
     }
     Ok(report)
+}
+
+/// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.
+fn has_foreign_ipam(plugin: &Plugin) -> bool {
+    let kind = plugin.ipam().and_then(|ipam| ipam.text("type").ok().flatten());
+    kind.is_some_and(|kind| !["dhcp", "host-local", "static"].contains(&kind))
 }
 
 /// Why the plugins of cnm are not called for an endpoint without a mark.

@@ -3,10 +3,10 @@
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
-use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner};
+use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, SharedResource};
 
 use crate::endpoint::{in_sandbox, on_host};
-use crate::errors::missing;
+use crate::errors::{drift, missing};
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
@@ -46,6 +46,9 @@ impl<D: Driver> Verbs<'_, D> {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let port = on_host::check(session, owner, link, previous, interface, scope)?;
+                if scope == Scope::Host {
+                    check_foreign_links(session, &port, &network)?;
+                }
                 rename_link(&mut endpoint.resources, &link.name, &port);
                 renamed = (port != link.name).then_some((&link.name, port));
             }
@@ -92,4 +95,14 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
         Some(ip) => Err(missing(format!("address {} on {} in the sandbox", ip.address, owner.ifname))),
         None => Ok(()),
     }
+}
+
+/// The alias of a veth lists the network's foreign links. Earlier releases wrote no list, and the watcher needs it.
+fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
+    let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
+    let foreign = resources::link::foreign_links(session, network, &alias)?;
+    if OwnerTag::read(&alias).is_none() || OwnerTag::foreign_links(&alias).eq(foreign.iter().map(String::as_str)) {
+        return Ok(());
+    }
+    Err(drift(format!("the alias of {port}"), "does not say which links another program has created"))
 }

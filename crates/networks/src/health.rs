@@ -57,6 +57,8 @@ pub struct Network {
     pub driver: String,
     /// The number of its containers on this host.
     pub containers: usize,
+    /// How many of them were not checked, for example because another project's plugin has connected them.
+    pub unchecked: usize,
     /// Whether it has no problem.
     pub ready: bool,
 }
@@ -114,11 +116,12 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         if !is_cut_off && let Err(error) = readiness::status(runtime, network) {
             report.problems.push(Problem::in_network(name, error));
         }
-        report.problems.extend(container_problems(runtime, name, &containers, &attachments));
+        let (problem, unchecked) = check_containers(runtime, name, &containers, &attachments);
+        report.problems.extend(problem);
 
         let ready = !is_cut_off && report.problems.iter().all(|problem| problem.network.as_ref() != Some(name));
         let (name, driver) = (name.clone(), driver(network).to_owned());
-        report.networks.push(Network { name, driver, containers: containers.len(), ready });
+        report.networks.push(Network { name, driver, containers: containers.len(), unchecked, ready });
     }
     Ok(report)
 }
@@ -132,6 +135,8 @@ pub struct NetworkReport {
     pub has_status: bool,
     /// What cuts off its containers. Empty without root.
     pub problems: Vec<Problem>,
+    /// See [`Network::unchecked`].
+    pub unchecked: usize,
 }
 
 /// Examines the network with a name or an id.
@@ -144,41 +149,49 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         None => store::needed_network(runtime, argument)?,
     };
     let has_status = readiness::status(runtime, &network)?;
-    let mut problems = Vec::new();
+    let (mut problems, mut unchecked) = (Vec::new(), 0);
     if is_root() {
         let attachments = runtime.attachments()?;
         let containers: Vec<Attachment> = attached_to(&attachments, &network.name).cloned().collect();
-        problems = container_problems(runtime, &network.name, &containers, &attachments);
+        let problem;
+        (problem, unchecked) = check_containers(runtime, &network.name, &containers, &attachments);
+        problems.extend(problem);
 
         if let Some(definition) = definitions::definition(&network) {
             let (status, _) = agent::status(true)?;
             problems.extend(cluster_problems(&status, std::slice::from_ref(&network), Some(definition.vni)));
         }
     }
-    Ok(NetworkReport { network, has_status, problems })
+    Ok(NetworkReport { network, has_status, problems, unchecked })
 }
 
-/// One problem for the containers of a network that differ from their configuration.
-fn container_problems(runtime: &Runtime, network: &str, containers: &[Attachment], all: &[Attachment]) -> Vec<Problem> {
+/// One problem for the containers of a network that differ from their configuration, and how many were not checked.
+fn check_containers(
+    runtime: &Runtime,
+    network: &str,
+    containers: &[Attachment],
+    all: &[Attachment],
+) -> (Option<Problem>, usize) {
     let locator = Locator::default();
     // Without a result, ADD has not ended.
     let is_running =
         |attachment: &&Attachment| attachment.result.is_some() && locator.netns_state(attachment) == NetnsState::Exists;
     let running: Vec<Attachment> = containers.iter().filter(is_running).cloned().collect();
-    let outcomes = running.iter().zip(repair_attachments(runtime, &running, all, RepairMode::DryRun));
-    let mut broken = outcomes.filter_map(|(attachment, outcome)| match outcome {
+    let outcomes = repair_attachments(runtime, &running, all, RepairMode::DryRun);
+    let unchecked = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::NotChecked(_))).count();
+    let mut broken = running.iter().zip(outcomes).filter_map(|(attachment, outcome)| match outcome {
         Outcome::Repaired(errors) | Outcome::Failed(errors) => Some((attachment, errors.into_iter().next()?)),
         Outcome::Intact | Outcome::NotChecked(_) | Outcome::Disconnected => None,
     });
 
-    let Some((attachment, error)) = broken.next() else { return Vec::new() };
+    let Some((attachment, error)) = broken.next() else { return (None, unchecked) };
     let others = match broken.count() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     let error = Error::config(format!("{}{others} may be cut off: {}", container::describe(attachment), error.msg))
         .with_details(format!("restore it with `cnm repair {network}`; `--dry-run` lists all differences"));
-    vec![Problem::in_network(network, error)]
+    (Some(Problem::in_network(network, error)), unchecked)
 }
 
 /// The problems that the agent reports, and the hosts that do not answer: all, or those that concern one network.

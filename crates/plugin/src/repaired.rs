@@ -15,9 +15,8 @@ use lifecycle::Failures;
 use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
 use system::file::{self, Access, Durability, file_names};
 
-/// The directories of the files. The pod of Kubernetes shares only the first one with the host. The second one is for
-/// rootless users and a full disk.
-const DIRECTORIES: [&str; 2] = ["/var/lib/cni/repaired", "/run/cni/repaired"];
+/// The directories of the files. The second one is for a read-only `/run`.
+const DIRECTORIES: [&str; 2] = ["/run/cni/repaired", "/var/lib/cni/repaired"];
 /// The extension of a file until it is complete.
 const TEMPORARY: &str = "new";
 
@@ -39,7 +38,9 @@ pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
         file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Public, Durability::Volatile)
     };
     let [first, second] = DIRECTORIES;
-    write(first).or_else(|_| write(second)).map_err(|error| io_error("write to", Path::new(second), &error))
+    write(first)
+        .or_else(|error| write(second).or(Err(error)))
+        .map_err(|error| io_error("write to", Path::new(first), &error))
 }
 
 /// DEL: executes the cleanups of an endpoint, and deletes its file.

@@ -122,7 +122,7 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let name = &network.name;
     let attachments = runtime.attachments_to(name)?;
     let locator = Locator::default();
-    let connected = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use());
+    let connected = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
     let connected: BTreeSet<String> = connected.map(container::describe).collect();
     if !connected.is_empty() {
         return Err(Error::config(format!(

@@ -133,14 +133,17 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
-    let existing = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use());
+    let existing = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
     let mut used: BTreeSet<&String> = existing.map(|attachment| &attachment.network).collect();
     used.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
     // With `ingress`, this host serves the containers of others.
     networks.retain(|network| {
-        network.metadata.origin == Origin::Cnm && !has_ingress(network) && !used.contains(&network.name)
+        network.metadata.origin == Origin::Cnm
+            && !has_ingress(network)
+            && !used.contains(&network.name)
+            && matches!(unknown::find_veth(runtime, network, &attachments), Ok(None))
     });
     Ok(networks)
 }
@@ -325,7 +328,7 @@ impl<'a> Pruner<'a> {
         let Attachment { container_id, ifname, .. } = attachment;
         self.options.keep.iter().any(|keep| keep.matches(container_id, ifname))
             || (!self.options.all
-                && (self.locator.locate(attachment).is_in_use()
+                && (self.locator.locate(attachment).is_in_use
                     || self.connected.iter().any(|endpoint| is_of(attachment, endpoint))))
     }
 

@@ -31,8 +31,9 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
     "/run/netns",
 ];
 /// The files and directories that only cnm uses, beside the locks and what [`membership::leave`] deletes.
-const OWN_STATE: [&str; 5] = [
+const OWN_STATE: [&str; 6] = [
     "/var/lib/cnm",
+    "/run/cni/repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     "/run/overlay-agent.drained",
@@ -58,7 +59,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
     let mut attachments = runtime.attachments()?;
     let locator = Locator::default();
-    attachments.retain(|attachment| locator.locate(attachment).is_in_use());
+    attachments.retain(|attachment| locator.locate(attachment).is_in_use);
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use libcni::cache::Attachment;
 use linux::{HostChange, HostMonitor, Linux};
-use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag};
+use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag, leaving_group};
 use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -45,8 +45,6 @@ pub(super) struct Suspicion {
     pub(super) extent: Extent,
     /// Links of the host that were deleted, went down, left their bridge or lost an address.
     pub(super) links: Vec<Link>,
-    /// The indexes of further such links, which [`Suspicion::look_up_links`] adds.
-    degraded: BTreeSet<u32>,
     /// The ids of the network namespaces in which rules of cnm were deleted.
     pub(super) sandboxes: BTreeSet<i32>,
     /// Whether a link came up or got an address, so that a failed repair may succeed.
@@ -81,14 +79,10 @@ impl Suspicion {
             Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
                 return None;
             }
-            Event::Host(HostChange::LinkDeleted(link)) => {
-                // Each container of another program has a veth of another name.
-                let kind = if link.kind == LinkKind::Veth { "veth".into() } else { link.name.clone() };
-                self.links.push(*link);
-                return Some(kind);
-            }
+            Event::Host(HostChange::LinkDeleted(link)) => return self.add_link(*link),
+            // A link also goes down when it is deleted.
             Event::Host(HostChange::LinkDegraded(index)) => {
-                return self.degraded.insert(index).then(|| index.to_string());
+                return self.add_link(Linux::open(None).ok()?.link(Netns::Host, &LinkName::Index(index)).ok()??);
             }
             Event::Host(HostChange::LinkImproved) => return note(&mut self.has_improved, "improved links"),
             Event::PodmanNetworks => return note(&mut self.has_podman_changed, "podman's networks"),
@@ -119,12 +113,12 @@ impl Suspicion {
         Some(cause)
     }
 
-    /// Adds the degraded links that still exist. Call it after a quiet time: a link also goes down when it is deleted.
-    pub(super) fn look_up_links(&mut self) {
-        let Ok(mut host) = Linux::open(None) else { return };
-        for index in std::mem::take(&mut self.degraded) {
-            self.links.extend(host.link(Netns::Host, &LinkName::Index(index)).ok().flatten());
-        }
+    fn add_link(&mut self, link: Link) -> Option<String> {
+        // The links of other programs have ever new names.
+        let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
+        let is_leaving = Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
+        self.links.extend((!is_leaving).then_some(link));
+        Some(kind)
     }
 }
 

@@ -59,7 +59,6 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         }
 
         let mut suspicion = std::mem::take(&mut suspicion);
-        suspicion.look_up_links();
         last_damage = last_damage.max(suspicion.has_damage().then_some(start));
         suspicion.extent = suspicion.extent.max(schedule.begin_round(start));
         if suspicion.has_improved {

@@ -1,8 +1,8 @@
 //! A path is no identity.
 
-use cnm_tests::{Running, Sandbox, Watcher};
+use cnm_tests::{Plugins, Running, Sandbox, Watcher};
 
-use super::{PORT, add_lan, add_web, states, wait_for_port};
+use super::{PORT, add_lan, add_web, cnm_with, states, wait_for_port};
 use crate::test_host::{TestHost, cnm_program};
 
 /// Starts a process in a sandbox. Returns it with its path of the network namespace.
@@ -126,4 +126,41 @@ fn a_reservation_is_restored_without_releasing_another_one() {
     host.write_file("/var/lib/cni/networks/web/fd00:80::2", "other\r\neth0");
     assert!(host.cnm_error("repair").contains("fd00:80::2 cannot be reserved again: container other has it"));
     assert_eq!(host.reserved_addresses("web").len(), 2);
+}
+
+#[test]
+fn another_container_with_the_mac_address_of_a_dead_one_is_left_alone() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    add_lan(&host, "host-local");
+    let [dead, other] = [host.sandbox("dead"), host.sandbox("other")];
+    host.cnm("connect lan dead --mac-address 02:00:00:00:44:01");
+    dead.run("ip link delete eth0");
+    host.delete(dead);
+    host.run("ip link add link uplink name eth0 address 02:00:00:00:44:01 netns other type macvlan");
+    let _process = start_process(&other);
+
+    host.cnm("prune lan");
+    assert_eq!((host.saved_results().len(), other.links().len()), (0, 2));
+}
+
+#[test]
+fn prune_keeps_the_address_of_a_link_that_it_does_not_find_on_the_host() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    add_web(&host);
+    add_lan(&host, "host-local");
+    let [_renamed, moved, _inner, unnamed] = ["renamed", "moved", "inner", "unnamed"].map(|name| host.sandbox(name));
+    let reference = Plugins::reference();
+    let result = cnm_with(&host, reference.directory(), "connect web renamed --json");
+    let veth = result.split('"').find(|word| word.starts_with("veth")).unwrap();
+    host.ip_batch(&[format!("link set {veth} down"), format!("link set {veth} name other up")]);
+    host.cnm("connect lan moved");
+    moved.run("ip link set eth0 netns inner");
+    cnm_with(&host, reference.directory(), "connect web unnamed");
+    unnamed.unmount();
+
+    host.cnm("prune --force");
+    assert_eq!(host.saved_results().len(), 3);
+    assert_eq!((host.reserved_addresses("web").len(), host.reserved_addresses("lan").len()), (2, 1));
 }

@@ -24,6 +24,7 @@ fn containers_of_the_reference_plugins_are_left_alone() {
     drop(watcher);
     assert_eq!(states(&host.cnm_json("repair")), ["notChecked"; 2]);
     assert!(host.cnm("upgrade").contains("not checked\n  another project's plugin has connected it\n"));
+    assert!(host.run_cnm("status").text().contains("2 containers were not checked"));
     before.compare(&host.snapshot().without(&["file /run/repair.log"])).unwrap();
     host.cnm("prune --force");
     assert_eq!(host.saved_results().len(), 2);
@@ -64,7 +65,7 @@ fn a_restored_port_ends_with_its_container_although_the_reference_plugin_gets_th
     one.run("ip link delete eth0");
     host.cnm("disconnect web one");
     assert_eq!(host.ruleset().mentions("8080"), Vec::<String>::new());
-    assert_eq!(host.list_directory("/var/lib/cni/repaired"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/run/cni/repaired"), Vec::<String>::new());
 }
 
 #[test]
@@ -127,6 +128,13 @@ fn the_ipam_plugin_of_another_project_gets_only_add_and_del() {
         host.cnm(command);
     }
     assert_eq!(host.plugin_calls(), ["00-whereabouts-ADD", "01-whereabouts-DEL"]);
+
+    // The driver of another project would pass CHECK on.
+    host.add_fake_plugin("other");
+    host.add_network("net", "1.0.0", serde_json::json!([{"type": "other", "ipam": {"type": "whereabouts"}}]));
+    host.cnm("connect net one");
+    assert_eq!(states(&host.cnm_json("repair")), ["notChecked"]);
+    assert_eq!(host.plugin_calls().last().unwrap(), "02-other-ADD");
 }
 
 #[test]
@@ -142,7 +150,6 @@ fn a_bridge_of_another_program_is_waited_for() {
             let alias = port["ifalias"].as_str().unwrap().replace("foreign:web0 ", "");
             let name = port["ifname"].as_str().unwrap();
             let _ = host.start("ip", &["link", "set", name, "alias", &alias]).finish().expect_success();
-            host.cnm("upgrade");
         }
 
         let watcher = Watcher::start(&host, "/run/conf");
@@ -152,7 +159,7 @@ fn a_bridge_of_another_program_is_waited_for() {
         watcher.wait_for("bridge web0 on the host is missing; cnm has not created it");
         assert!(host.cnm_error("repair").contains("waits for it: create it again"));
         host.run("ip link add web0 up type bridge");
-        watcher.wait_for("repaired 1 connection");
+        watcher.wait_for("is not a port of web0");
         one.assert_reaches("10.80.0.1");
     }
 }

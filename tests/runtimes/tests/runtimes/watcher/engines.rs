@@ -109,8 +109,9 @@ impl Engine for Pods {
     }
 
     fn run(&self, name: &str, port: Option<u16>) {
-        let config =
-            port.into_iter().fold(self.containerd.pod_config(name), |config, port| with_published_port(config, port.into(), 80));
+        let config = port
+            .into_iter()
+            .fold(self.containerd.pod_config(name), |config, port| with_published_port(config, port.into(), 80));
         self.ids.borrow_mut().insert(name.to_owned(), self.containerd.run_pod(&config).id);
     }
 
@@ -136,7 +137,8 @@ impl Engine for Pods {
 
     fn kill(&self, name: &str) {
         let pod = self.containerd.pod_with_id(&self.ids.borrow()[name]);
-        let _ = self.containerd.ctr(&format!("--namespace k8s.io task kill --signal SIGKILL {}", pod.id)).expect_success();
+        let _ =
+            self.containerd.ctr(&format!("--namespace k8s.io task kill --signal SIGKILL {}", pod.id)).expect_success();
         eventually("containerd notices it", || if pod.is_ready() { Err("it is ready".into()) } else { Ok(()) });
     }
 

@@ -1,0 +1,124 @@
+//! Recognises the link of an attachment in a sandbox, by its mark or by what the saved result says about it.
+
+use linux::Linux;
+use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
+use serde_json::Value;
+
+use super::namespace::Namespace;
+use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
+use crate::cache::Attachment;
+
+/// The drivers that always create a link, whether they are those of cnm or the reference plugins.
+const DRIVERS_WITH_LINK: [&str; 9] =
+    ["bridge", "dummy", "host-device", "ipvlan", "macvlan", "ptp", "tap", "vlan", "vxlan-overlay"];
+/// The drivers that never do.
+const DRIVERS_WITHOUT_LINK: [&str; 3] = ["host", "loopback", "none"];
+
+/// What the saved attachment says about its link.
+pub(super) struct Traces<'a> {
+    attachment: &'a Attachment,
+    /// The MAC address in the sandbox.
+    mac: Option<Mac>,
+    /// The network has one of [`DRIVERS_WITH_LINK`].
+    needs_link: bool,
+    /// The network has only [`DRIVERS_WITHOUT_LINK`].
+    pub(super) needs_no_link: bool,
+    /// The result lists a veth that cnm or the reference plugins have created on the host.
+    pub(super) had_veth: bool,
+}
+
+impl<'a> Traces<'a> {
+    pub(super) fn of(attachment: &'a Attachment) -> Self {
+        let config: Value = serde_json::from_slice(&attachment.config).unwrap_or_default();
+        let plugins = config["plugins"].as_array().map_or(std::slice::from_ref(&config), Vec::as_slice);
+        let kinds: Vec<&str> = plugins.iter().filter_map(|plugin| plugin["type"].as_str()).collect();
+        let needs_link = kinds.iter().any(|kind| DRIVERS_WITH_LINK.contains(kind));
+        let inner = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
+        let mac = inner.and_then(|(_, mac, _)| mac).filter(|mac| mac.is_assignable());
+        Self {
+            attachment,
+            mac,
+            needs_link,
+            needs_no_link: !needs_link && kinds.first().is_some_and(|kind| DRIVERS_WITHOUT_LINK.contains(kind)),
+            had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
+        }
+    }
+
+    /// The endpoint, if a namespace has a link with its mark.
+    pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
+        // ADD gives the namespace an id. Without one, it may belong to a host in a container, like a node of kind.
+        let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
+        Some(namespace.endpoint(LinkState::Marked, Some(link)))
+    }
+
+    /// The endpoint, if the namespace at the saved path has a link that looks like its link. A container can change its
+    /// name, its MAC address and its addresses, and another container can have each of them.
+    pub(super) fn find_unmarked(&self, kernel: &mut Linux, saved: &Namespace) -> Result<Option<Endpoint>, KernelError> {
+        let addresses = kernel.all_addresses(Netns::Sandbox)?;
+        let is_named = !is_path_of_process(&saved.path);
+        let mut similar = None;
+        for link in &saved.links {
+            let mut ips = addresses.iter().filter(|(index, _)| *index == link.index).map(|(_, net)| net.addr());
+            let has_address = ips.any(|ip| self.attachment.ips().any(|recorded| recorded == ip));
+            // An ipvlan or a VLAN has the MAC address of its parent.
+            let has_mac = self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name());
+            let has_name = is_named && link.name == self.attachment.ifname;
+            if !(has_address || has_mac || has_name) || self.is_of_other(kernel, link, saved.id)? {
+                continue;
+            }
+
+            if self.has_mac(link) && (has_address || has_name) {
+                return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
+            }
+            let netns = if is_named { saved.path.clone() } else { String::new() };
+            similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
+        }
+        Ok(similar)
+    }
+
+    /// Whether a link in the sandbox with this id, or its other end, has the mark of another attachment. That proves
+    /// nothing behind Multus, which calls cnm with another network's name.
+    fn is_of_other(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
+        let outer =
+            if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
+        let outer = outer.filter(|outer| outer.parent == link.index && outer.parent_netns == id);
+        let link = outer.as_ref().unwrap_or(link);
+        Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
+    }
+
+    /// Whether a namespace to which the saved path does not lead may have the link: the container has moved it, or the
+    /// path is in the runtime's own mount namespace.
+    pub(super) fn may_be_hidden_in(&self, namespace: &Namespace) -> bool {
+        let path = &self.attachment.netns;
+        let is_private = !is_path_of_process(path) && !path.contains("/run/");
+        namespace.links.iter().any(|link| self.has_mac(link) && (is_private || self.has_mark(link)))
+    }
+
+    /// The endpoint if no link was found. `saved` is the namespace at the saved path.
+    pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
+        // The endpoint of another driver may be no link at all, like a device for DPDK.
+        let is_process = is_path_of_process(&self.attachment.netns);
+        let is_described = self.mac.is_some() || self.attachment.ips().next().is_some();
+        if !(is_described && (self.needs_link || self.had_veth || is_process)) {
+            return endpoint;
+        }
+
+        endpoint.link_state = LinkState::Missing;
+        // A link without an end on the host may be in a namespace of the container that has no process.
+        endpoint.is_in_use = !is_process && !self.had_veth;
+        match saved.map(|saved| saved.links.iter().any(|link| link.name == self.attachment.ifname)) {
+            Some(false) => {}
+            Some(true) if !is_process => (endpoint.netns, endpoint.is_in_use) = (String::new(), false),
+            Some(true) | None => endpoint.forget_netns(),
+        }
+        endpoint
+    }
+
+    fn has_mark(&self, link: &Link) -> bool {
+        OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.attachment.owner().tag())
+    }
+
+    fn has_mac(&self, link: &Link) -> bool {
+        self.mac.is_some() && link.mac == self.mac
+    }
+}
