@@ -124,7 +124,6 @@ spec:
         - {name: host-lock, mountPath: /run/cnm.lock}
         - {name: network-locks, mountPath: /run/cnm-networks.lock}
         - {name: sandbox-locks, mountPath: /run/cnm-sandboxes.lock}
-        - {name: repaired, mountPath: /run/cni}
         - {name: sandboxes, mountPath: /run/netns, mountPropagation: HostToContainer}
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
         - {name: networks, mountPath: /etc/cni/net.d}
@@ -136,7 +135,6 @@ spec:
       - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
       - {name: agent-state, hostPath: {path: /var/lib/cni/overlay-agent, type: DirectoryOrCreate}}
-      - {name: repaired, hostPath: {path: /run/cni, type: DirectoryOrCreate}}
       - {name: sandboxes, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
       - {name: socket, hostPath: {path: /run/cnm, type: DirectoryOrCreate}}
       - {name: host-lock, hostPath: {path: /run/cnm.lock, type: FileOrCreate}}

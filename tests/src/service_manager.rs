@@ -41,8 +41,20 @@ impl ServiceManager {
     /// # Errors
     /// If it does not within 30 seconds.
     pub fn wait_until_ready(&self) -> Result<(), String> {
+        self.wait_for("READY=1")
+    }
+
+    /// Waits for the next message.
+    ///
+    /// # Errors
+    /// If it is another one, or none comes within 30 seconds.
+    pub fn wait_for(&self, message: &str) -> Result<(), String> {
         let mut buffer = [0; 64];
         let length = self.socket.recv(&mut buffer).map_err(|error| format!("no notification: {error}"))?;
-        if &buffer[..length] == b"READY=1" { Ok(()) } else { Err(String::from_utf8_lossy(&buffer[..length]).into()) }
+        if &buffer[..length] == message.as_bytes() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&buffer[..length]).into())
+        }
     }
 }

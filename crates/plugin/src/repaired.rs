@@ -8,15 +8,17 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cni::{Attachment, Code, Error};
 use lifecycle::Failures;
 use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
 use system::file::{self, Access, Durability, file_names};
+use system::lock::HOST_LOCK;
 
-/// The directories of the files. The second one is for a read-only `/run`.
-const DIRECTORIES: [&str; 2] = ["/run/cni/repaired", "/var/lib/cni/repaired"];
+/// The directories of the files. The second one is for a `/run` that is read-only, or not that of the host.
+const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
 /// The extension of a file until it is complete.
 const TEMPORARY: &str = "new";
 
@@ -34,13 +36,16 @@ pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
         all.retain(|cleanup| !cleanups.contains(cleanup));
         let lines: String = cleanups.iter().chain(&all).map(|cleanup| print(cleanup) + "\n").collect();
         let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
-        // Public, because other programs share the parent directory, which may be missing.
-        file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Public, Durability::Volatile)
+        file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
     };
+
+    // The pod of Kubernetes has a /run of its own, in which only the locks of the host are mounted.
+    let device = |path: &str| fs::metadata(path).map(|file| file.dev()).ok();
     let [first, second] = DIRECTORIES;
-    write(first)
-        .or_else(|error| write(second).or(Err(error)))
-        .map_err(|error| io_error("write to", Path::new(first), &error))
+    if device(HOST_LOCK).is_none_or(|lock| Some(lock) == device("/run")) && write(first).is_ok() {
+        return Ok(());
+    }
+    write(second).map_err(|error| io_error("write to", Path::new(second), &error))
 }
 
 /// DEL: executes the cleanups of an endpoint, and deletes its file.

@@ -16,13 +16,13 @@ use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 
 /// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`,
-/// because every process that can open a file can lock it.
-const HOST_LOCK: &str = "/run/cnm.lock";
+/// because every process that can open a file can lock it. Each endpoint has one byte, whose lock is independent of that
+/// of the file.
+pub const HOST_LOCK: &str = "/run/cnm.lock";
 /// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
 const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to
-/// it. Each network has one byte, which is locked, and so have each member of a zone of firewalld and each
-/// endpoint.
+/// it. Each network has one byte, which is locked, and so has each member of a zone of firewalld.
 const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -152,7 +152,7 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
-    lock_network(&format!("endpoint {}", owner.host_link()), LockMode::Exclusive)
+    open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.
@@ -205,7 +205,10 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
             other => return other,
         }
     }
-    let text = format!("{} has had the lock for {} seconds", holder(file), limit.as_secs());
+    // For `F_OFD_SETLK`, the kernel does not show the process.
+    let holder = matches!(lock, Lock::File(_)).then(|| holder(file)).flatten();
+    let text =
+        format!("{} has had the lock for {} seconds", holder.as_deref().unwrap_or("another process"), limit.as_secs());
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 
@@ -232,9 +235,9 @@ impl Alarm {
     }
 }
 
-/// The process that holds a lock on the file, as `process 1234 (bridge)`.
-fn holder(file: &File) -> String {
-    let Ok(data) = file.metadata() else { return "another process".into() };
+/// The process that holds an flock(2) on the file, as `process 1234 (bridge)`.
+fn holder(file: &File) -> Option<String> {
+    let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first
@@ -243,12 +246,10 @@ fn holder(file: &File) -> String {
         let mut words = line.split_whitespace().skip(1);
         let kind = words.next().filter(|kind| *kind != "->")?;
         let [_, _, process, file_id] = [words.next()?, words.next()?, words.next()?, words.next()?];
-        (matches!(kind, "FLOCK" | "OFDLCK") && file_id == id).then(|| process.to_owned())
-    });
-    // For `F_OFD_SETLK` the kernel shows -1 instead of the process.
-    let Some(process) = process.filter(|process| process != "-1") else { return "another process".into() };
+        (kind == "FLOCK" && file_id == id).then(|| process.to_owned())
+    })?;
     let name = fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
-    format!("process {process} ({})", name.trim_end())
+    Some(format!("process {process} ({})", name.trim_end()))
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
 /// # Errors
 /// If it cannot be read.
 pub fn is_own_binary(path: &Path) -> io::Result<bool> {
-    Ok(String::from_utf8_lossy(&std::fs::read(path)?).contains(crate::lock::LOCK_FILES[0]))
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).contains(crate::lock::HOST_LOCK))
 }
 
 #[cfg(test)]

@@ -238,7 +238,7 @@ fn a_port_ends_with_its_endpoint_if_it_is_restored_during_the_del_of_a_runtime()
     host.cnm("repair");
     assert_eq!(runtime.finish().expect_success(), "");
     assert_eq!(host.ruleset().mentions(&format!(" {port} ")), Vec::<String>::new());
-    assert_eq!(host.list_directory("/run/cni/repaired"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/run/cnm-repaired"), Vec::<String>::new());
     let _next = connect(&host, "next", port.parse().unwrap());
 }
 

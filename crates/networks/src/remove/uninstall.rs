@@ -33,7 +33,7 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 /// The files and directories that only cnm uses, beside the locks and what [`membership::leave`] deletes.
 const OWN_STATE: [&str; 6] = [
     "/var/lib/cnm",
-    "/run/cni/repaired",
+    "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     "/run/overlay-agent.drained",

@@ -65,7 +65,7 @@ fn a_restored_port_ends_with_its_container_although_the_reference_plugin_gets_th
     one.run("ip link delete eth0");
     host.cnm("disconnect web one");
     assert_eq!(host.ruleset().mentions("8080"), Vec::<String>::new());
-    assert_eq!(host.list_directory("/run/cni/repaired"), Vec::<String>::new());
+    assert_eq!(host.list_directory("/run/cnm-repaired"), Vec::<String>::new());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cnm_tests::cluster::{Agents, Cluster, Node, Plan};
-use cnm_tests::{Conf, Pings, eventually};
+use cnm_tests::{Conf, Pings, ServiceManager, eventually};
 use serde_json::{Value, json};
 
 use super::Fabric;
@@ -26,6 +26,22 @@ fn packets_are_forwarded_while_an_agent_is_killed_and_started_again() {
     fabric.assert_tables_exact(&[1, 2, 3]);
     containers[0].sandbox.assert_reaches(added.ip);
     pings.into_iter().for_each(Pings::assert_none_lost);
+}
+
+#[test]
+fn the_agent_notifies_the_watchdog_of_systemd() {
+    let mut fabric = Fabric::<Agents>::with_hosts(2);
+    let host = fabric.cluster.host(2);
+    fabric.plane.kill(host);
+    let (manager, program) = (ServiceManager::new(host), host.plugins().program("overlay-agent"));
+    let program = program.to_str().expect("a path");
+    let _agent = host
+        .start("env", &[&manager.variable(), "WATCHDOG_USEC=2000000", program, "--config", "/run/overlay-agent.toml"]);
+
+    manager.wait_until_ready().unwrap();
+    for _ in 0..2 {
+        manager.wait_for("WATCHDOG=1").unwrap();
+    }
 }
 
 #[test]
