@@ -104,7 +104,13 @@ impl Namespace {
     pub fn ruleset(&self) -> Ruleset {
         let nftables = self.json("nft -j list ruleset");
         let mut iptables = Vec::new();
-        for tool in ["iptables-save", "ip6tables-save"] {
+        for (family, tool) in [("ip", "iptables-save"), ("ip6", "ip6tables-save")] {
+            // Without a table of either variant, it would print nothing.
+            let mut entries = nftables["nftables"].as_array().into_iter().flatten();
+            let legacy = || self.read_file(&format!("/proc/thread-self/net/{family}_tables_names")).unwrap_or_default();
+            if !entries.any(|entry| entry["table"]["family"] == family) && legacy().is_empty() {
+                continue;
+            }
             for line in self.run(tool).lines() {
                 if line.starts_with(':') || line.starts_with('*') || line.starts_with('-') {
                     let line = line.split(" [").next().unwrap_or_default();

@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::thread;
@@ -149,8 +151,8 @@ impl Namespace {
                 clippy::disallowed_methods,
                 reason = "the one place of the tests that starts programs in a namespace"
             )]
-            let mut command = Command::new(program);
-            command.env_clear().env("PATH", SEARCH_PATH).env("LC_ALL", "C");
+            let mut command = Command::new(locate(program));
+            command.arg0(program).env_clear().env("PATH", SEARCH_PATH).env("LC_ALL", "C");
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
             prepare(&mut command);
             Running::start(&mut command, input)
@@ -214,12 +216,19 @@ impl Namespace {
     /// If one of them fails.
     #[track_caller]
     pub fn ip_batch<S: Borrow<str>>(&self, lines: &[S]) {
+        self.ip_batch_with(&[], lines);
+    }
+
+    /// The same with options of `ip`. Returns the output.
+    #[track_caller]
+    pub(crate) fn ip_batch_with<S: Borrow<str>>(&self, options: &[&str], lines: &[S]) -> String {
         let input = lines.join("\n") + "\n";
         let batch = |command: &mut Command| {
-            command.args(["-batch", "-"]);
+            command.args(options).args(["-batch", "-"]);
         };
         let done = self.spawn("ip", Some(input.clone().into()), batch).finish();
         assert!(done.status.success(), "{}: ip -batch: {}\n{input}", self.label, done.error_text());
+        done.text()
     }
 
     /// Runs a command line that prints JSON.
@@ -271,6 +280,13 @@ impl Namespace {
         names.sort();
         names
     }
+}
+
+/// The path of a program in the calling thread's mount namespace. For a mere name, the standard library would copy
+/// this process with `fork`, which takes longer than most programs run.
+fn locate(program: &str) -> PathBuf {
+    let mut candidates = SEARCH_PATH.split(':').map(|directory| Path::new(directory).join(program));
+    candidates.find(|path| !program.contains('/') && path.is_file()).unwrap_or_else(|| program.into())
 }
 
 /// Opens the calling thread's own namespace (`mnt` or `net`).

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::{Namespace, Route};
+use crate::Namespace;
 
 /// Directories whose files belong to the state.
 const DIRECTORIES: &[&str] = &["/var/lib/cni", "/run", "/etc/cni"];
@@ -102,37 +102,49 @@ fn difference(old: &str, new: &str) -> String {
     format!("…{} → …{}", rest(old), rest(new))
 }
 
+/// The lists that these commands of `ip` print for one family. They share a process, because some tests take hundreds
+/// of snapshots.
+#[track_caller]
+fn lists<const N: usize>(namespace: &Namespace, family: &str, commands: [&str; N]) -> [Vec<Value>; N] {
+    let text = namespace.ip_batch_with(&["-j", "-d", family], &commands);
+    let lists: Result<Vec<_>, _> = serde_json::Deserializer::from_str(&text).into_iter().collect();
+    let lists = lists.ok().and_then(|lists| lists.try_into().ok());
+    lists.unwrap_or_else(|| panic!("`ip {family}` does not print one list for each of {commands:?}: {text}"))
+}
+
 #[track_caller]
 fn look(namespace: &Namespace, state: &mut BTreeMap<String, String>) {
     let place = namespace.label();
-    for link in namespace.links() {
-        state.insert(format!("{place} link {}", link.name), steady(&link.json).to_string());
+    let [links, ipv4 @ ..] = lists(namespace, "-4", ["link", "address", "route show table all", "rule"]);
+    let ipv6 = lists(namespace, "-6", ["address", "route show table all", "rule"]);
+    for link in &links {
+        state.insert(format!("{place} link {}", link["ifname"].as_str().unwrap_or_default()), steady(link).to_string());
     }
-    for port in namespace.json("bridge -j vlan show").as_array().into_iter().flatten() {
-        let key = format!("{place} vlans {}", port["ifname"].as_str().unwrap_or_default());
-        state.insert(key, port["vlans"].to_string());
-    }
-    for link in namespace.json("ip -j addr show").as_array().into_iter().flatten() {
-        // Link-local addresses depend on the carrier.
-        let list = link["addr_info"].as_array().into_iter().flatten().filter(|address| address["scope"] != "link");
-        for address in list {
-            let key = format!("{place} address {} {}", link["ifname"], address["local"]).replace('"', "");
-            state.insert(key, steady(address).to_string());
+    if links.iter().any(|link| link["linkinfo"]["info_kind"] == "bridge") {
+        for port in namespace.json("bridge -j vlan show").as_array().into_iter().flatten() {
+            let key = format!("{place} vlans {}", port["ifname"].as_str().unwrap_or_default());
+            state.insert(key, port["vlans"].to_string());
         }
     }
-    // Routes that the kernel creates for link-local addresses depend on the carrier, too.
-    let derived =
-        |route: &Route| route.json["protocol"] == "kernel" && (route.table == "local" || route.to == "fe80::/64");
-    for route in namespace.routes_of("all").iter().filter(|route| !derived(route)) {
-        let key = format!("{place} route {}", steady(&route.json));
-        *state.entry(key).or_default() += "I";
+    for (family, [links, routes, rules]) in [("-4", ipv4), ("-6", ipv6)] {
+        for link in links {
+            // Link-local addresses depend on the carrier.
+            let addresses = link["addr_info"].as_array().into_iter().flatten();
+            for address in addresses.filter(|address| address["scope"] != "link") {
+                let key = format!("{place} address {} {}", link["ifname"], address["local"]).replace('"', "");
+                state.insert(key, steady(address).to_string());
+            }
+        }
+        // Routes that the kernel creates for link-local addresses depend on the carrier, too.
+        let derived =
+            |route: &Value| route["protocol"] == "kernel" && (route["table"] == "local" || route["dst"] == "fe80::/64");
+        for route in routes.iter().filter(|route| !derived(route)) {
+            *state.entry(format!("{place} route {}", steady(route))).or_default() += "I";
+        }
+        state.insert(format!("{place} rules {family}"), Value::Array(rules).to_string());
     }
     for (key, value) in namespace.all_qdiscs() {
         state.insert(format!("{place} qdisc {key}"), value);
-    }
-    for family in ["-4", "-6"] {
-        let rules = namespace.json(&format!("ip -j {family} rule show"));
-        state.insert(format!("{place} rules {family}"), rules.to_string());
     }
     let firewall = namespace.ruleset();
     for (key, value) in firewall.objects {

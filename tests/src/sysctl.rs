@@ -1,7 +1,8 @@
 //! Sysctls of a network namespace.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 
 use crate::Namespace;
 
@@ -58,10 +59,12 @@ impl Namespace {
         self.enter(|| {
             let mut found = BTreeMap::new();
             let mut keep = |path: String| {
-                // Some keys, such as `stable_secret`, cannot be read before they are written.
-                if let Ok(text) = fs::read_to_string(&path) {
+                // One read returns the whole value. Some keys, such as `stable_secret`, cannot be read before they
+                // are written.
+                let mut value = [0; 256];
+                if let Ok(length) = File::open(&path).and_then(|mut file| file.read(&mut value)) {
                     let key = path.trim_start_matches("/proc/sys/").to_owned();
-                    found.insert(key, text.trim().to_owned());
+                    found.insert(key, String::from_utf8_lossy(&value[..length]).trim().to_owned());
                 }
             };
             keep("/proc/sys/net/ipv4/ip_forward".into());
