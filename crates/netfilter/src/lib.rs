@@ -22,7 +22,7 @@ mod wire;
 
 pub use conntrack::IsOwnAddress;
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets};
-pub use firewall::HostFirewall;
+pub use firewall::{ConfiningChain, HostFirewall};
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;

@@ -18,7 +18,7 @@ const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 /// What a transaction may have done to containers, from the least to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another firewall may drop their packets.
+    /// Another firewall may drop their packets, or be meant to.
     Possible,
     /// Rules or elements of cnm are deleted.
     RulesDeleted,
@@ -98,13 +98,19 @@ fn damage_of(notification: &Notification, message: &Message<'_>) -> Option<Firew
     match notification.event {
         Event::TableDeleted if notification.table == INET.name => Some(FirewallDamage::TableDeleted),
         Event::TableDeleted if is_own => Some(FirewallDamage::RulesDeleted),
-        Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted | Event::ElementsDeleted { .. } if is_own => {
+        Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted { .. } | Event::ElementsDeleted { .. }
+            if is_own =>
+        {
             Some(FirewallDamage::RulesDeleted)
         }
-        Event::RuleDeleted if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
+        Event::RuleDeleted { .. } if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
         // firewalld forgets the subnets in its zones when it is reloaded.
-        Event::RuleDeleted if notification.table == FIREWALLD.name => Some(FirewallDamage::Possible),
-        Event::ForwardChainChanged | Event::RefusingRuleAdded if !is_own => Some(FirewallDamage::Possible),
+        Event::RuleDeleted { .. } if notification.table == FIREWALLD.name => Some(FirewallDamage::Possible),
+        // The table may have stopped blocking the host's packets. The reference plugins delete chains in `nat`.
+        Event::RuleDeleted { refused_all: true } | Event::ChainDeleted if notification.table != "nat" => {
+            Some(FirewallDamage::Possible)
+        }
+        Event::FilterChanged | Event::RefusingRuleAdded if !is_own => Some(FirewallDamage::Possible),
         _ => None,
     }
 }

@@ -14,6 +14,7 @@ mod documents;
 mod examples;
 mod graph;
 mod install;
+mod kill_switch;
 mod many_containers;
 mod neighbours;
 mod options;

@@ -155,13 +155,13 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Creates the accept rules that other tables have lost, or need for a new chain. ADD creates them only for a new
+    /// Corrects the accept rules in other tables after these have changed. ADD does that only for a new
     /// subnet, because it would have to list all chains.
     pub(super) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());
         }
-        self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::create(nft, accepts)?)))
+        self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, accepts)?)))
     }
 
     /// Compares the objects of our tables and the accept rules of iptables.

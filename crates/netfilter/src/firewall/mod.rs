@@ -9,6 +9,7 @@ mod uninstall;
 mod zones;
 
 pub use host::HostFirewall;
+pub use refusals::ConfiningChain;
 
 use std::collections::HashSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Chains of other programs that drop the packets of a network without accept rules.
+//! Chains of other programs that drop the packets of a network, because they have no accept rules for it.
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
@@ -8,14 +8,25 @@ use crate::forward_accept::FORWARD;
 use crate::iptables::programs::{Program, Variant, has_legacy_table};
 use crate::iptables::tables::Iptables;
 use crate::nftables::other_tables::ForwardChain;
-use crate::wire::{Nft, octets};
+use crate::wire::{ListedRule, Nft, octets};
 
 /// The table of iptables.
 const FILTER: &str = "filter";
 
+/// A chain that gets no accept rules from cnm, because its table also blocks the host's own packets.
+#[derive(Debug)]
+pub struct ConfiningChain {
+    /// Family and name of its table, e.g. `inet filter`.
+    pub table: String,
+    /// Its name.
+    pub chain: String,
+    /// It has no rule that could accept a packet.
+    pub refuses_all: bool,
+}
+
 impl HostFirewall {
     /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the
-    /// subnet. If it does, the administrator has written rules for the network.
+    /// subnet. If it does, the administrator has written rules for the network. Omits each [`ConfiningChain`].
     ///
     /// # Errors
     /// When the rules cannot be read.
@@ -23,18 +34,44 @@ impl HostFirewall {
         let in_nftables = self.nft()?.map_or(Ok(None), |nft| find_in_nftables(nft, device, subnet))?;
         if in_nftables.is_some() { Ok(in_nftables) } else { find_in_legacy(device, subnet) }
     }
+
+    /// The confining chains that drop forwarded packets, and whose own rules name neither the interface nor the subnet.
+    ///
+    /// # Errors
+    /// When the rules cannot be read.
+    pub fn confining_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<ConfiningChain>, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
+        let names = names_in_rules(device, subnet);
+        let mut found = Vec::new();
+        for (chain, rules) in refusing_chains(nft, subnet)? {
+            if chain.confines_host(nft)? && !nft.rules_contain(chain.table, Some(&chain.name), &names)? {
+                let table = format!("{} {}", chain.table.family, chain.table.name);
+                let refuses_all = rules.iter().all(|rule| rule.refuses_all);
+                found.push(ConfiningChain { table, chain: chain.name, refuses_all });
+            }
+        }
+        Ok(found)
+    }
 }
 
 fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
     let names = names_in_rules(device, subnet);
-    let chains = ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr())));
-    for ForwardChain { table, name, drops } in chains {
-        let drops = drops || nft.rules(table, &name)?.last().is_some_and(|rule| rule.refuses_all);
-        if drops && !nft.contains(table, &names)? {
-            return Ok(Some(format!("chain {name} of {table}")));
+    for (chain, _) in refusing_chains(nft, subnet)? {
+        if !chain.confines_host(nft)? && !nft.contains(chain.table, &names)? {
+            return Ok(Some(format!("chain {} of {}", chain.name, chain.table)));
         }
     }
     Ok(None)
+}
+
+/// The chains that refuse the packets of a subnet unless a rule accepts them, each with its rules.
+fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, Vec<ListedRule>)>, KernelError> {
+    let mut found = Vec::new();
+    for chain in ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr()))) {
+        let rules = nft.rules(chain.table, &chain.name)?;
+        found.extend(chain.refuses(&rules).then_some((chain, rules)));
+    }
+    Ok(found)
 }
 
 /// An interface and a subnet as the kernel lists them in rules and sets.

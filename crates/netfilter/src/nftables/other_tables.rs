@@ -5,7 +5,7 @@ use model::{Family, KernelError};
 
 use crate::forward_accept::{FORWARD, ForwardAccept};
 use crate::nftables::definition::INET;
-use crate::wire::{Hook, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
+use crate::wire::{Hook, ListedChain, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
 
 /// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
@@ -17,21 +17,50 @@ pub(crate) const ASK_FIREWALLD: Question<'static> = Question::Table(FIREWALLD);
 pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
-    /// Its policy is drop. A chain also drops if its last rule refuses all packets.
-    pub(crate) drops: bool,
+    has_policy_drop: bool,
+    /// The chains of its table for the packets that the host sends.
+    outputs: Vec<ListedChain>,
 }
 
 impl ForwardChain {
     /// The chains of all other programs.
     pub(crate) fn list(nft: &mut Nft) -> Result<Vec<Self>, KernelError> {
         let chains = nft.chains(None)?;
-        let chains = chains.iter().filter_map(|chain| {
-            let (kind, number) = chain.hook.as_ref()?;
+        let of_hook = |hook: Hook| {
+            let is_hook = move |(kind, number): &(String, u32)| kind == hook.kind && *number == hook.number;
+            chains.iter().filter(move |chain| chain.hook.as_ref().is_some_and(is_hook))
+        };
+        let forwarding = of_hook(Hook::FORWARD).filter_map(|chain| {
             let table = Table::read(TableFamily::of_ip(chain.family)?, chain.table.clone());
-            let is_other = kind == Hook::FORWARD.kind && *number == Hook::FORWARD.number && table != INET;
-            is_other.then(|| Self { table, name: chain.name.clone(), drops: chain.state.drops })
+            let outputs = of_hook(Hook::OUTPUT).filter(|one| one.family == chain.family && one.table == chain.table);
+            let (name, has_policy_drop) = (chain.name.clone(), chain.state.drops);
+            (table != INET).then(|| Self { table, name, has_policy_drop, outputs: outputs.cloned().collect() })
         });
-        Ok(chains.collect())
+        Ok(forwarding.collect())
+    }
+
+    /// Whether it refuses the packets that none of its `rules` accepts.
+    pub(crate) fn refuses(&self, rules: &[ListedRule]) -> bool {
+        self.has_policy_drop || ends_with_refusal(rules)
+    }
+
+    /// Whether its table also refuses the host's own packets unless a rule accepts them, like the kill switch of a VPN.
+    /// Such a table is meant to hold for containers, too. Never true for the chains of iptables and firewalld.
+    pub(crate) fn confines_host(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+        for chain in self.outputs.iter().filter(|_| self.takes_rules()) {
+            if chain.state.drops || ends_with_refusal(&nft.rules(self.table, &chain.name)?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether this module is responsible for the chain.
+    ///
+    /// Newer versions of firewalld refuse rules of others. Our subnets are in one of its zones. Its second table,
+    /// `firewalld_policy_drop`, is meant to drop everything: during a reload, and in panic mode.
+    fn takes_rules(&self) -> bool {
+        !self.table.name.starts_with(FIREWALLD.name) && !self.is_of_iptables()
     }
 
     /// Whether it sees packets of a family.
@@ -44,35 +73,49 @@ impl ForwardChain {
     }
 }
 
-type EachChain<'a> = &'a mut dyn FnMut(&ForwardAccept, &ForwardChain, Vec<ListedRule>, bool);
+fn ends_with_refusal(rules: &[ListedRule]) -> bool {
+    rules.last().is_some_and(|rule| rule.refuses_all)
+}
 
-/// Calls `each` for the chains that see packets of the subnets, with the accept rules that exist there, and whether the
-/// chain drops other packets. This lists all chains, so only the first and the last endpoint of a subnet do it.
+/// How the accept rules of a subnet in a chain differ from those that it should have.
+#[derive(Clone, Copy)]
+enum Difference {
+    Missing,
+    /// They exist in a table that [confines the host](ForwardChain::confines_host).
+    Forbidden,
+}
+
+type EachChain<'a> = &'a mut dyn FnMut(&ForwardAccept, &ForwardChain, Vec<ListedRule>, Option<Difference>);
+
+/// Calls `each` for the chains that see packets of the subnets, with the accept rules that exist there. This lists all
+/// chains, so only the first and the last endpoint of a subnet do it.
 fn for_each_chain(nft: &mut Nft, accepts: &[ForwardAccept], each: EachChain<'_>) -> Result<(), KernelError> {
     if accepts.is_empty() {
         return Ok(());
     }
-    let mut chains = ForwardChain::list(nft)?;
-    // Newer versions of firewalld refuse rules of others. Our subnets are in one of its zones. Its second
-    // table, `firewalld_policy_drop`, is meant to drop everything: during a reload, and in panic mode.
-    chains.retain(|chain| !chain.table.name.starts_with(FIREWALLD.name) && !chain.is_of_iptables());
-    for accept in accepts {
-        for chain in chains.iter().filter(|chain| chain.sees(accept.family())) {
-            let mut rules = nft.rules(chain.table, &chain.name)?;
-            let drops = chain.drops || rules.last().is_some_and(|rule| rule.refuses_all);
-            rules.retain(|rule| rule.comment == accept.comment);
-            each(accept, chain, rules, drops);
+    for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
+        let rules = nft.rules(chain.table, &chain.name)?;
+        let confines_host = chain.confines_host(nft)?;
+        for accept in accepts.iter().filter(|accept| chain.sees(accept.family())) {
+            let found: Vec<_> = rules.iter().filter(|rule| rule.comment == accept.comment).cloned().collect();
+            let difference = if confines_host {
+                (!found.is_empty()).then_some(Difference::Forbidden)
+            } else {
+                (chain.refuses(&rules) && found.len() < ForwardAccept::RULES).then_some(Difference::Missing)
+            };
+            each(accept, &chain, found, difference);
         }
     }
     Ok(())
 }
 
-/// The steps that create missing accept rules.
-pub(crate) fn create(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+/// The steps that create missing accept rules, and delete forbidden ones.
+pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for_each_chain(nft, accepts, &mut |accept, chain, found, drops| {
-        if drops && found.len() < ForwardAccept::RULES {
-            steps.extend(delete_rules(chain.table, found));
+    for_each_chain(nft, accepts, &mut |accept, chain, found, difference| {
+        let Some(difference) = difference else { return };
+        steps.extend(delete_rules(chain.table, found));
+        if let Difference::Missing = difference {
             let new = rules(accept, chain.table.family).into_iter();
             steps.extend(new.map(|rule| Step::InsertRule(chain.table, chain.name.clone(), rule)));
         }
@@ -80,14 +123,18 @@ pub(crate) fn create(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
     Ok(steps)
 }
 
-/// One sentence for each chain without the accept rules.
+/// One sentence for each chain with missing or forbidden accept rules.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for_each_chain(nft, accepts, &mut |accept, ForwardChain { table, name, .. }, found, drops| {
-        if drops && found.len() < ForwardAccept::RULES {
-            let subnet = accept.subnet;
-            differences.push(format!("chain {name} of {table} drops {subnet}: the rules that accept it are missing"));
-        }
+    for_each_chain(nft, accepts, &mut |ForwardAccept { subnet, .. }, ForwardChain { table, name, .. }, _, found| {
+        differences.extend(found.map(|difference| match difference {
+            Difference::Missing => {
+                format!("chain {name} of {table} drops {subnet}: the rules that accept it are missing")
+            }
+            Difference::Forbidden => {
+                format!("chain {name} of {table} accepts {subnet}, although the table blocks the host's own packets")
+            }
+        }));
     })?;
     Ok(differences)
 }

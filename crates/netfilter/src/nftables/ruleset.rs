@@ -159,7 +159,7 @@ pub(crate) fn install(
         for (wanted, existing) in seen.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
-        steps.extend(other_tables::create(nft, &forwarding::accepts(&new))?);
+        steps.extend(other_tables::correct(nft, &forwarding::accepts(&new))?);
         steps.extend(plan_more(nft, &seen.answers)?);
         Ok((Some(seen.generation), steps))
     })?;

@@ -19,15 +19,18 @@ pub(crate) enum Event {
     TableDeleted,
     ChainDeleted,
     SetDeleted,
-    RuleDeleted,
+    RuleDeleted {
+        /// It has dropped or rejected every packet.
+        refused_all: bool,
+    },
     ElementsAdded {
         set: String,
     },
     ElementsDeleted {
         set: String,
     },
-    /// A chain of the forward hook was created, or has got another policy.
-    ForwardChainChanged,
+    /// A chain that filters forwarded or outgoing packets was created, or has got another policy.
+    FilterChanged,
     /// A rule was added that drops or rejects every packet.
     RefusingRuleAdded,
     /// The end of a transaction, with the name of the program that has sent it.
@@ -43,6 +46,9 @@ impl Notification {
         let attributes = message.attributes(HEADER);
         let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);
         let text = |attribute| attributes.find(attribute).map(read_text).unwrap_or_default();
+        let is_filter = |(kind, number): (String, u32)| {
+            [Hook::FORWARD, Hook::OUTPUT].iter().any(|hook| hook.kind == kind && hook.number == number)
+        };
 
         let event = if is(&[NewGeneration]) {
             let event = Event::Committed { program: text(NFTA_GEN_PROC_NAME) };
@@ -54,13 +60,13 @@ impl Notification {
         } else if is(&[DelSet, DestroySet]) {
             Event::SetDeleted
         } else if is(&[DelRule, DestroyRule]) {
-            Event::RuleDeleted
+            Event::RuleDeleted { refused_all: read::rule(attributes).is_some_and(|rule| rule.refuses_all) }
         } else if is(&[NewElement]) {
             Event::ElementsAdded { set: text(NFTA_SET_ELEM_LIST_SET) }
         } else if is(&[DelElement, DestroyElement]) {
             Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) }
-        } else if is(&[NewChain]) && read::chain(message)?.hook?.1 == Hook::FORWARD.number {
-            Event::ForwardChainChanged
+        } else if is(&[NewChain]) && is_filter(read::chain(message)?.hook?) {
+            Event::FilterChanged
         } else if is(&[NewRule]) && read::rule(attributes)?.refuses_all {
             Event::RefusingRuleAdded
         } else {

@@ -80,6 +80,8 @@ pub(crate) struct Hook {
 impl Hook {
     /// Filters forwarded packets.
     pub(crate) const FORWARD: Self = Self { kind: "filter", number: 2, priority: 0 };
+    /// Filters the packets that the host sends.
+    pub(crate) const OUTPUT: Self = Self { kind: "filter", number: 3, priority: 0 };
     /// Filters incoming packets before connection tracking.
     pub(crate) const RAW: Self = Self { kind: "filter", number: 0, priority: -300 };
 

@@ -265,19 +265,25 @@ impl Nft {
 
     /// Whether any rule or set of a table has one of these byte sequences.
     pub(crate) fn contains(&mut self, table: Table, wanted: &[Vec<u8>]) -> Result<bool, KernelError> {
-        let has =
-            |bytes: &[u8]| wanted.iter().any(|sequence| bytes.windows(sequence.len()).any(|window| window == sequence));
-        let rules = self.list_rules(table, None, |rule| {
-            rule.find(NFTA_RULE_EXPRESSIONS).filter(|expressions| has(expressions)).map(drop)
-        })?;
-
-        let mut is_contained = !rules.is_empty();
+        let has = |bytes: &[u8]| has_one_of(bytes, wanted);
+        let mut is_contained = self.rules_contain(table, None, wanted)?;
         for (name, _) in self.sets(table)? {
             let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, &name);
             let each = |_: &mut Vec<()>, message: Message<'_>| is_contained |= has(message.payload);
             self.list(MessageType::GetElement, Some(table), fill, each, || format!("set {name} of {table}"))?;
         }
         Ok(is_contained)
+    }
+
+    /// The same for the rules of a chain or of a table, without sets.
+    pub(crate) fn rules_contain(
+        &mut self,
+        table: Table,
+        chain: Option<&str>,
+        wanted: &[Vec<u8>],
+    ) -> Result<bool, KernelError> {
+        let find = |rule: Attributes<'_>| has_one_of(rule.find(NFTA_RULE_EXPRESSIONS)?, wanted).then_some(());
+        Ok(!self.list_rules(table, chain, find)?.is_empty())
     }
 
     /// All chains of a table, or of all tables.
@@ -329,6 +335,10 @@ impl Nft {
             result => result.map_err(|refusal| refused(format!("list {}", what()), refusal)),
         }
     }
+}
+
+fn has_one_of(bytes: &[u8], sequences: &[Vec<u8>]) -> bool {
+    sequences.iter().any(|sequence| bytes.windows(sequence.len()).any(|window| window == sequence))
 }
 
 #[cfg(test)]

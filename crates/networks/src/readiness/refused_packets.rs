@@ -1,26 +1,42 @@
 //! Whether a firewall of the host drops the packets of a network.
 
+use std::collections::HashSet;
+
 use cni::json::Node;
 use cni::{Code, Error};
 use ipnet::IpNet;
 use model::Family;
-use netfilter::HostFirewall;
+use netfilter::{ConfiningChain, HostFirewall};
 use system::process::is_root;
 
 use libcni::configuration::{NetworkConfig, Plugin};
 
-/// Fails if another program drops forwarded packets of a network that has no accept rules: it has neither the plugin
-/// `firewall` nor a gateway mode. Like the reference plugins, those of cnm create none then, because an administrator
-/// may rely on that.
+/// Fails if another program drops forwarded packets of a network, and has no accept rules for it. Warns if only that
+/// program's rules decide about them.
 ///
 /// # Errors
-/// The chain that drops them, and what to add to the configuration.
+/// The chain that drops them, and what to add to it or to the configuration.
 pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
-    let has_rules = network.plugins.iter().any(|plugin| plugin.kind == "firewall");
-    let Some(device) = network.plugins.first().and_then(forwarding_device).filter(|_| !has_rules && is_root()) else {
-        return Ok(());
-    };
+    let Some(device) = network.plugins.first().and_then(forwarding_device).filter(|_| is_root()) else { return Ok(()) };
     let mut firewall = HostFirewall::new(linux::is_own_address);
+    let mut warned = HashSet::new();
+    for subnet in network.ip_subnets() {
+        for chain in firewall.confining_chains(&device, subnet)? {
+            let error = confined(network, &chain, &device, subnet);
+            if chain.refuses_all {
+                return Err(error);
+            }
+            if warned.insert(error.details.clone()) {
+                eprintln!("warning: {error}");
+            }
+        }
+    }
+
+    // Without the plugin and a gateway mode, cnm creates no accept rules, like the reference plugins. An administrator
+    // may rely on that.
+    if network.plugins.iter().any(|plugin| plugin.kind == "firewall") {
+        return Ok(());
+    }
     for subnet in unprotected_subnets(network) {
         if let Some(chain) = firewall.find_refusing_chain(&device, subnet)? {
             let file = if network.is_built_in() { "its configuration".into() } else { network.file.to_string_lossy() };
@@ -31,6 +47,31 @@ pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// The error for a chain that cnm leaves alone, such as the kill switch of a VPN.
+fn confined(network: &NetworkConfig, chain: &ConfiningChain, device: &str, subnet: IpNet) -> Error {
+    let ConfiningChain { table, chain, .. } = chain;
+    let msg = format!(
+        "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds none \
+         there, because the table also blocks packets of the host"
+    );
+    let (from, to) = if network.plugins[0].kind == "ptp" {
+        let ip = if subnet.addr().is_ipv6() { "ip6" } else { "ip" };
+        (format!("iifname \"{device}*\" {ip} saddr {subnet}"), format!("{ip} daddr {subnet}"))
+    } else {
+        (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
+    };
+    // With a gateway mode, cnm's own table limits the connections to the network.
+    let rules = if unprotected_subnets(network).is_empty() {
+        vec![from, to]
+    } else {
+        vec![from, format!("{to} ct state established,related"), format!("{to} ct status dnat")]
+    };
+    let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
+    let commands = commands.join("; ");
+    Error::new(Code::LimitedConnectivity, msg)
+        .with_details(format!("to let the containers bypass it: nft '{commands}'"))
 }
 
 /// The interface by which the host forwards packets of a network. `None` if it forwards none.

@@ -270,7 +270,7 @@ impl Upgrade {
         let derived = chains.iter().flat_map(SharedChain::elements);
         let new = derived.chain(elements).filter(|element| places.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
-        steps.extend(other_tables::create(nft, &forwarding::accepts(&chains))?);
+        steps.extend(other_tables::correct(nft, &forwarding::accepts(&chains))?);
         Ok(steps)
     }
 }
