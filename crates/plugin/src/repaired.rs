@@ -85,7 +85,11 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Er
     }
 
     for path in [&path.with_extension(TEMPORARY), path].into_iter().filter(|path| path.exists()) {
-        file::remove(path).map_err(|error| io_error("delete", path, &error))?;
+        match file::remove(path) {
+            // The runtime sees /run read-only. Like every DEL, the cleanups may be repeated.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+            removed => removed.map_err(|error| io_error("delete", path, &error))?,
+        }
     }
     // Ignore errors: other endpoints have files.
     let _ = path.parent().map(fs::remove_dir);

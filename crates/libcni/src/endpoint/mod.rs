@@ -128,18 +128,16 @@ impl Locator {
         }
 
         let saved = kernel.has_sandbox().then(|| Namespace::of(&attachment.netns, kernel)).transpose()?;
-        let marked =
-            || saved.as_ref().and_then(|saved| traces.find_marked(saved)).or_else(|| self.find_marked(&traces));
+        let find_marked = |namespace: &Namespace| traces.find_marked(namespace);
+        let marked = || saved.as_ref().and_then(find_marked).or_else(|| self.search(find_marked));
         if let Some(found) = (!traces.had_veth).then(marked).flatten() {
             return Ok(found);
         }
         if let Some(found) = saved.as_ref().map_or(Ok(None), |saved| traces.find_unmarked(kernel, saved))? {
             return Ok(found);
         }
-        if !traces.had_veth && self.namespaces().iter().any(|namespace| traces.may_be_hidden_in(namespace)) {
-            return Ok(Endpoint { netns_state: NetnsState::Exists, netns: String::new(), is_in_use: true, ..endpoint });
-        }
-        Ok(traces.without_link(saved.as_ref(), endpoint))
+        let hidden = (!traces.had_veth).then(|| self.search(|namespace| traces.find_hidden(namespace))).flatten();
+        Ok(hidden.unwrap_or_else(|| traces.without_link(saved.as_ref(), endpoint)))
     }
 
     fn examine_veth(
@@ -184,11 +182,11 @@ impl Locator {
         (Namespace::read(&listed.path)?.id == id).then_some(&listed.path)
     }
 
-    /// The endpoint whose marked link is in the namespace of some process.
-    fn find_marked(&self, traces: &Traces<'_>) -> Option<Endpoint> {
-        let listed = self.namespaces().iter().find(|namespace| traces.find_marked(namespace).is_some())?;
+    /// The endpoint that `find` recognises in the namespace of some process.
+    fn search(&self, find: impl Fn(&Namespace) -> Option<Endpoint>) -> Option<Endpoint> {
+        let listed = self.namespaces().iter().find(|namespace| find(namespace).is_some())?;
         // DEL may have deleted the link since.
-        traces.find_marked(&Namespace::read(&listed.path)?)
+        find(&Namespace::read(&listed.path)?)
     }
 
     /// The namespaces of all processes, each with the path of the one that has the lowest id.

@@ -1,5 +1,6 @@
 //! The links of a network namespace.
 
+use ipnet::IpNet;
 use linux::{Linux, Sandbox};
 use model::{Kernel, KernelError, Link, Netns};
 
@@ -12,6 +13,8 @@ pub(super) struct Namespace {
     /// The id that the host has for it.
     pub(super) id: Option<i32>,
     pub(super) links: Vec<Link>,
+    /// Each address with the index of its link.
+    pub(super) addresses: Vec<(u32, IpNet)>,
 }
 
 impl Namespace {
@@ -21,7 +24,8 @@ impl Namespace {
 
     /// The sandbox of `kernel`.
     pub(super) fn of(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
-        Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links: kernel.links(Netns::Sandbox, 0)? })
+        let (links, addresses) = (kernel.links(Netns::Sandbox, 0)?, kernel.all_addresses(Netns::Sandbox)?);
+        Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
     /// An endpoint in it.

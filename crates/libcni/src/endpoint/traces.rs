@@ -54,23 +54,21 @@ impl<'a> Traces<'a> {
     /// The endpoint, if the namespace at the saved path has a link that looks like its link. A container can change its
     /// name, its MAC address and its addresses, and another container can have each of them.
     pub(super) fn find_unmarked(&self, kernel: &mut Linux, saved: &Namespace) -> Result<Option<Endpoint>, KernelError> {
-        let addresses = kernel.all_addresses(Netns::Sandbox)?;
         let is_named = !is_path_of_process(&saved.path);
         let mut similar = None;
         for link in &saved.links {
-            let mut ips = addresses.iter().filter(|(index, _)| *index == link.index).map(|(_, net)| net.addr());
-            let has_address = ips.any(|ip| self.attachment.ips().any(|recorded| recorded == ip));
-            // An ipvlan or a VLAN has the MAC address of its parent.
-            let has_mac = self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name());
-            let has_name = is_named && link.name == self.attachment.ifname;
-            if !(has_address || has_mac || has_name) || self.is_of_other(kernel, link, saved.id)? {
+            let has_address = self.has_address(saved, link);
+            let has_mac_and_name = self.has_mac(link) && is_named && link.name == self.attachment.ifname;
+            let is_likely = has_address || self.has_own_mac(link);
+            if !(is_likely || has_mac_and_name) || self.is_of_other(kernel, link, saved.id)? {
                 continue;
             }
 
-            if self.has_mac(link) && (has_address || has_name) {
+            let has_no_addresses = self.attachment.ips().next().is_none();
+            if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
-            let netns = if is_named { saved.path.clone() } else { String::new() };
+            let netns = if is_named && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
         Ok(similar)
@@ -86,12 +84,19 @@ impl<'a> Traces<'a> {
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
-    /// Whether a namespace to which the saved path does not lead may have the link: the container has moved it, or the
-    /// path is in the runtime's own mount namespace.
-    pub(super) fn may_be_hidden_in(&self, namespace: &Namespace) -> bool {
+    /// The endpoint, if a namespace to which the saved path does not lead may have the link: the container has moved
+    /// it, or the path is deleted or in the runtime's own mount namespace.
+    pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
         let path = &self.attachment.netns;
         let is_private = !is_path_of_process(path) && !path.contains("/run/");
-        namespace.links.iter().any(|link| self.has_mac(link) && (is_private || self.has_mark(link)))
+        let may_be_it = |link: &&Link| match OwnerTag::read(&link.alias) {
+            Some(_) if self.has_mark(link) => true,
+            Some(_) if self.needs_link => false,
+            _ => self.has_address(namespace, link) || (is_private && self.has_own_mac(link)),
+        };
+        namespace.links.iter().filter(|link| self.has_mac(link)).find(may_be_it)?;
+        // DEL gets no path, because the link may be that of a successor with the same addresses.
+        Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
     /// The endpoint if no link was found. `saved` is the namespace at the saved path.
@@ -120,5 +125,15 @@ impl<'a> Traces<'a> {
 
     fn has_mac(&self, link: &Link) -> bool {
         self.mac.is_some() && link.mac == self.mac
+    }
+
+    /// An ipvlan or a VLAN has the MAC address of its parent, like all its siblings.
+    fn has_own_mac(&self, link: &Link) -> bool {
+        self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
+    }
+
+    fn has_address(&self, namespace: &Namespace, link: &Link) -> bool {
+        let mut of_link = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
+        of_link.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))
     }
 }

@@ -164,3 +164,37 @@ fn prune_keeps_the_address_of_a_link_that_it_does_not_find_on_the_host() {
     assert_eq!(host.saved_results().len(), 3);
     assert_eq!((host.reserved_addresses("web").len(), host.reserved_addresses("lan").len()), (2, 1));
 }
+
+#[test]
+fn a_macvlan_of_the_reference_plugins_is_found_without_its_path() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    add_lan(&host, "host-local");
+    let unnamed = host.sandbox("unnamed");
+    let _process = start_process(&unnamed);
+    cnm_with(&host, Plugins::reference().directory(), "connect lan unnamed");
+    unnamed.unmount();
+
+    host.cnm("prune --force");
+    assert_eq!(host.reserved_addresses("lan").len(), 1);
+    // It may be the link of a successor with the same addresses.
+    host.cnm("network rm --force lan");
+    assert_eq!(unnamed.links().len(), 2);
+}
+
+/// Like after a reboot.
+#[test]
+fn another_container_with_the_names_of_a_dead_one_is_left_alone() {
+    for command in ["prune --force", "disconnect lan web", "network rm --force lan"] {
+        let host = TestHost::new();
+        let _outside = host.outside();
+        add_lan(&host, "host-local");
+        let web = host.sandbox("web");
+        host.cnm("connect lan web");
+        web.run("ip link delete eth0");
+        host.run("ip link add link uplink name eth0 netns web type macvlan");
+
+        host.cnm(command);
+        assert_eq!((host.saved_results().len(), web.links().len()), (0, 2), "{command}");
+    }
+}
