@@ -126,7 +126,7 @@ fn look(namespace: &Namespace, state: &mut BTreeMap<String, String>) {
             state.insert(key, port["vlans"].to_string());
         }
     }
-    for (family, [links, routes, rules]) in [("-4", ipv4), ("-6", ipv6)] {
+    for (family, [links, routes, mut rules]) in [("-4", ipv4), ("-6", ipv6)] {
         for link in links {
             // Link-local addresses depend on the carrier.
             let addresses = link["addr_info"].as_array().into_iter().flatten();
@@ -141,6 +141,8 @@ fn look(namespace: &Namespace, state: &mut BTreeMap<String, String>) {
         for route in routes.iter().filter(|route| !derived(route)) {
             *state.entry(format!("{place} route {}", steady(route))).or_default() += "I";
         }
+        // Only `-d` prints who has created a rule, which the reference plugins do not say.
+        rules.iter_mut().filter_map(Value::as_object_mut).for_each(|rule| drop(rule.remove("protocol")));
         state.insert(format!("{place} rules {family}"), Value::Array(rules).to_string());
     }
     for (key, value) in namespace.all_qdiscs() {

@@ -16,8 +16,8 @@ use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 
 /// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`,
-/// because every process that can open a file can lock it. Each endpoint has one byte, whose lock is independent of that
-/// of the file.
+/// because every process that can open a file can lock it. Each endpoint has one byte, whose lock is independent of
+/// that of the file.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
 /// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
 const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";

@@ -9,8 +9,8 @@ use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Link, LinkName, Netns};
 
-/// The name of a veth on the host that connects such a container to a network of the type `bridge` or `ptp`. `known` are
-/// attachments of the network, which may be deleted by now.
+/// The name of a veth on the host that connects such a container to a network of the type `bridge` or `ptp`. `known`
+/// are attachments of the network, which may be deleted by now.
 ///
 /// # Errors
 /// If the links or the saved results cannot be read.

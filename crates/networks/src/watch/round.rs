@@ -87,7 +87,8 @@ impl Round<'_> {
         Ok((selected, rest))
     }
 
-    /// One attachment of each configuration: one without a failure, and with published ports, which need the most rules.
+    /// One attachment of each configuration: one without a failure, and with published ports, which need the most
+    /// rules.
     fn samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
         let mut sorted = Vec::from_iter(attachments);
         sorted.sort_by_cached_key(|attachment| {
