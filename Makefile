@@ -188,7 +188,7 @@ bench-encryption: all ## compare overlays with and without encryption, in a virt
 	$(CARGO) build --quiet $(LOCKED) -p cnm-tests --example bench-encryption
 	@mkdir -p "$(OUT)/vm/bench"
 	@echo "CNM_TEST_BIN='$$CNM_TEST_BIN' '$(abspath $(OUT))/debug/examples/bench-encryption'" >"$(OUT)/vm/bench/command"
-	@scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
+	@CNM_VM_PROCESSORS=2 scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
 
 bench-docker: all ## compare cnm's overlay with that of Docker's Swarm (root)
 	@scripts/install-packages test

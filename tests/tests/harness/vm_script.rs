@@ -6,10 +6,14 @@ use cnm_tests::{Finished, Host};
 /// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
 const DIRECTORY: &str = "/var/lib/cni";
 
-/// The stub of QEMU for a virtual machine in which both tests have passed.
-const PASSED: &str =
-    "printf 'program %s\\ntest vm::a ... ok\\ntest own::vm::b ... ok\\n' /var/lib/cni/exe-0a >\"$JOB/log\"
-echo 0 >\"$JOB/exit-status\"";
+/// The beginning of each stub of QEMU. `test` is the one test that the virtual machine has got, and `report RESULT`
+/// writes its log.
+const QEMU: &str = r#"job=$(echo "$*" | sed 's/.*cnm.job=\([^ ]*\).*/\1/')
+test=$(sed -n 's/^ *\([a-z:]*vm::[ab]\).*/\1/p' "$job/command")
+report() { printf 'program /var/lib/cni/exe-0a\ntest %s ... %b\n' "$test" "$1" >"$job/log"; }"#;
+
+/// The stub of QEMU for a virtual machine whose test has passed.
+const PASSED: &str = "report ok; echo 0 >$job/exit-status";
 
 /// How the stubs behave.
 struct Stubs {
@@ -41,8 +45,8 @@ fn test_vm(stubs: &Stubs) -> Finished {
     if stubs.kernel_exists {
         host.write_file(&format!("{DIRECTORY}/vm/kernel/release"), "6.1.0");
     }
-    host.write_file(&format!("{DIRECTORY}/vm/job/log"), "of another run");
-    host.write_file(&format!("{DIRECTORY}/vm/job/exit-status"), "0");
+    host.write_file(&format!("{DIRECTORY}/vm/job/0/log"), "of another run");
+    host.write_file(&format!("{DIRECTORY}/vm/job/0/exit-status"), "0");
     // PATH is a directory with only the necessary programs, so that others can be missing.
     for program in
         "sh env jq sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
@@ -52,11 +56,11 @@ fn test_vm(stubs: &Stubs) -> Finished {
         host.run(&format!("ln -s {} {DIRECTORY}/stub/{program}", found.trim()));
     }
     if let Some(qemu) = stubs.qemu {
-        stub("stub/qemu-system-x86_64", qemu);
+        stub("stub/qemu-system-x86_64", &format!("{QEMU}\n{qemu}"));
     }
     let script = format!("{}/../scripts/test-vm", env!("CARGO_MANIFEST_DIR"));
     host.try_run(&format!(
-        "env -i PATH={DIRECTORY}/stub CARGO=cargo JOB={DIRECTORY}/vm/job CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
+        "env -i PATH={DIRECTORY}/stub CARGO=cargo CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
          CNM_RELEASED={DIRECTORY} {script}"
     ))
 }
@@ -77,31 +81,27 @@ fn every_problem_is_a_failure_with_a_message() {
         (Stubs { qemu: None, ..GOOD }, &["qemu-system-x86_64 is missing", "scripts/install-packages test-vm"]),
         (Stubs { qemu: Some("exit 1"), ..GOOD }, &["ended without an exit status (qemu: 1)"]),
         (
-            // It ends after the first test.
-            Stubs { qemu: Some("printf 'program /var/lib/cni/exe-0a\\ntest vm::a ... ok\\n' >\"$JOB/log\""), ..GOOD },
-            &["ended without an exit status", "did not pass in the virtual machine: exe own::vm::b", "1 of 2", "did not finish"],
+            // One machine ends during its test.
+            Stubs { qemu: Some("report ''; test $test != vm::a || { report ok; echo 0 >$job/exit-status; }"), ..GOOD },
+            &[
+                "ended without an exit status",
+                "did not pass in the virtual machine: exe own::vm::b",
+                "1 of 2",
+                "did not finish",
+            ],
         ),
         (
             Stubs {
                 qemu: Some(
-                    "printf 'program /var/lib/cni/exe-0a\\ntest vm::a ... ok\\ntest own::vm::b ... FAILED\\nwhy it failed\\n' >\"$JOB/log\"
-                    echo 1 >\"$JOB/exit-status\"",
+                    "report ok; test $test = vm::a || report 'FAILED\\nwhy it failed'; echo 0 >$job/exit-status",
                 ),
                 ..GOOD
             },
             &["why it failed", "did not pass in the virtual machine: exe own::vm::b", "1 of 2", "to run a single test"],
         ),
-        (
-            // All tests print "ok", but the executable's status is 1.
-            Stubs {
-                qemu: Some(
-                    "printf 'program /var/lib/cni/exe-0a\\ntest vm::a ... ok\\ntest own::vm::b ... ok\\n' >\"$JOB/log\"
-                    echo 1 >\"$JOB/exit-status\"",
-                ),
-                ..GOOD
-            },
-            &["2 of 2"],
-        ),
+        // All tests print "ok", but the status of one machine is 1.
+        (Stubs { qemu: Some("report ok; test $test = vm::a; echo $? >$job/exit-status"), ..GOOD }, &["2 of 2"]),
+        (Stubs { qemu: Some("report ok; test $test != vm::a; echo $? >$job/exit-status"), ..GOOD }, &["2 of 2"]),
     ] {
         let done = test_vm(&stubs);
         let errors = done.error_text();
