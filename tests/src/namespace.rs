@@ -219,7 +219,7 @@ impl Namespace {
         self.ip_batch_with(&[], lines);
     }
 
-    /// The same with options of `ip`. Returns the output.
+    /// Runs many commands in one `ip` process with these `options`, and returns its output.
     #[track_caller]
     pub(crate) fn ip_batch_with<S: Borrow<str>>(&self, options: &[&str], lines: &[S]) -> String {
         let input = lines.join("\n") + "\n";

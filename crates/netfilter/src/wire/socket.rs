@@ -275,7 +275,7 @@ impl Nft {
         Ok(is_contained)
     }
 
-    /// The same for the rules of a chain or of a table, without sets.
+    /// Whether a rule of the chain, or of the table if `chain` is `None`, has one of the byte sequences.
     pub(crate) fn rules_contain(
         &mut self,
         table: Table,

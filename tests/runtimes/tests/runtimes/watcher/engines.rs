@@ -1,4 +1,4 @@
-//! The same actions for podman 4 and containerd.
+//! Runs, stops and kills containers with podman 4 and with containerd, behind one trait.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,4 +1,5 @@
-//! The same random work with and without `cnm repair --watch`. `CNM_SEED` and `CNM_STEPS` choose other work.
+//! Runs a random sequence of actions on containers twice, with and without `cnm repair --watch`, and compares the
+//! results. `CNM_SEED` and `CNM_STEPS` choose another sequence.
 
 mod engines;
 
