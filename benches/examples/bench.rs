@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{commands, counts, data_path, names, published, report, two_hosts};
+use cnm_benches::{commands, counts, data_path, names, published, report, rule_costs, two_hosts};
 
 const USAGE: &str = "\
 usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE] [--json FILE] [--endpoints N]
@@ -114,6 +114,9 @@ fn main() -> Result<()> {
     }
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);
+    }
+    if wanted(rule_costs::CASE) {
+        print!("{}", rule_costs::run(&options.paths).context(rule_costs::CASE)?);
     }
     if wanted(two_hosts::CASE) {
         print!("{}", two_hosts::run(&options.paths).context(two_hosts::CASE)?);

@@ -24,8 +24,8 @@ const PUBLISHED: u16 = 20_000;
 const BIG: u32 = 196_608;
 
 /// A host with two containers, and another machine.
-struct Site {
-    host: Host,
+pub(crate) struct Site {
+    pub(crate) host: Host,
     outside: Host,
     /// What is disconnected at the end, which also ends the resolver.
     connected: Vec<(Candidate, Endpoint)>,
@@ -70,14 +70,19 @@ pub fn run(paths: &Paths, netavark: &str) -> Result<String> {
 }
 
 impl Site {
-    fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let (host, outside) = (Host::new(2)?, Host::new(0)?);
         host.connect(&outside)?;
         host.script("file=/proc/sys/net/bridge/bridge-nf-call-iptables; test ! -e $file || echo 0 >$file", "")?;
         Ok(Self { host, outside, connected: Vec::new() })
     }
 
-    fn with_plugins(mut self, implementation: Implementation, path: &path::Path, chain: Chain) -> Result<Self> {
+    pub(crate) fn with_plugins(
+        mut self,
+        implementation: Implementation,
+        path: &path::Path,
+        chain: Chain,
+    ) -> Result<Self> {
         let candidate =
             Candidate { implementation, path: path.to_owned(), network: Network { chain, ..Network::plain() } };
         for (number, sandbox) in self.host.sandboxes().iter().enumerate() {
@@ -127,7 +132,7 @@ impl Site {
         Ok(Path { client: self.host.netns(Some(0))?, server: self.outside.netns(None)?, address, port: 80 })
     }
 
-    fn published(&self) -> Result<Path> {
+    pub(crate) fn published(&self) -> Result<Path> {
         let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), PUBLISHED);
         Ok(Path { client: self.outside.netns(None)?, server: self.host.netns(Some(0))?, address, port: 80 })
     }

@@ -17,6 +17,7 @@ pub mod operation;
 pub mod process;
 pub mod published;
 pub mod report;
+pub mod rule_costs;
 pub mod statistics;
 pub mod traffic;
 pub mod two_hosts;

@@ -56,19 +56,29 @@ struct Sockets {
 /// # Errors
 /// If a client does not reach its server.
 pub fn measure(paths: Vec<Path>) -> Result<Vec<Rates>> {
-    // In a new thread, which need not leave the namespaces.
-    std::thread::spawn(move || measure_here(paths)).join().ok().context("the measurement has panicked")?
+    measure_kinds(paths, KINDS)
 }
 
-fn measure_here(paths: Vec<Path>) -> Result<Vec<Rates>> {
+/// Measures only the new connections of all paths.
+pub(crate) fn measure_connections(paths: Vec<Path>) -> Result<Vec<f64>> {
+    let [_, connections, _] = KINDS;
+    Ok(measure_kinds(paths, [connections])?.concat())
+}
+
+fn measure_kinds<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]) -> Result<Vec<[f64; N]>> {
+    // In a new thread, which need not leave the namespaces.
+    std::thread::spawn(move || measure_here(paths, kinds)).join().ok().context("the measurement has panicked")?
+}
+
+fn measure_here<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]) -> Result<Vec<[f64; N]>> {
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu()?)?;
     sched_setaffinity(Pid::from_raw(0), &processor)?;
     let mut all = paths.into_iter().map(Sockets::open).collect::<Result<Vec<_>>>()?;
 
     let count = all.len();
-    let mut rates = vec![Rates::default(); count];
-    for (kind, (operation, repetitions)) in KINDS.into_iter().enumerate() {
+    let mut rates = vec![[0.0; N]; count];
+    for (kind, (operation, repetitions)) in kinds.into_iter().enumerate() {
         let mut times = vec![Vec::new(); count];
         for round in 0..ROUNDS {
             for index in (0..count).map(|turn| if round % 2 == 0 { turn } else { count - 1 - turn }) {
