@@ -71,7 +71,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Install(arguments) => install::install(&runtime, &arguments, units),
         Command::Uninstall(arguments) => uninstall::uninstall(&runtime, &arguments),
-        Command::Upgrade => require_root().and_then(|()| upgrade::upgrade(&runtime)),
+        Command::Upgrade { from } => require_root().and_then(|()| upgrade::upgrade(&runtime, from.as_deref())),
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {
                 Error::new(Code::Io, format!("cannot write the manual pages to {}: {error}", directory.display()))

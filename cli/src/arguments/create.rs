@@ -40,6 +40,7 @@ Driver options (-o). Names in one line mean the same: those of Docker, podman an
     com.docker.network.host_ipv4, outbound_addr4  the address of the host that others see
     com.docker.network.host_ipv6, outbound_addr6
     isolate                 false: other networks reach all ports
+    acceptPublishedPorts    whether published ports are opened in a firewall that drops by default
     ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
     egressRate              limit for the traffic from a container
     ingressBurst

@@ -120,7 +120,11 @@ pub(crate) enum Command {
     /// Reloads systemd, replaces each running daemon whose binary was replaced, and runs `cnm repair`. Containers stay
     /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by
     /// hand.
-    Upgrade,
+    Upgrade {
+        /// The version that was installed before. It is needed if no container has run since the host was started
+        #[arg(long, value_name = "VERSION")]
+        from: Option<String>,
+    },
     /// Write the manual pages to a directory
     #[command(hide = true)]
     Man { directory: PathBuf },

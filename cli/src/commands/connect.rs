@@ -7,6 +7,7 @@ use libcni::plugin_chain::parse_result;
 use libcni::runtime::Runtime;
 use networks::connect::host_ports::{mapping_field, mappings};
 use networks::connect::{self, ConnectOptions, DisconnectOptions};
+use networks::guarded_ports::ufw_advice_for;
 use networks::properties::driver;
 use serde_json::{Value, json};
 
@@ -28,7 +29,11 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     };
     let (network, attachment) = connect::connect(runtime, arguments.attachment.into(), options)?;
 
-    let ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
+    let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
+    if !mappings(&attachment).is_empty() {
+        // Ignore the error: the sandbox is connected, and `cnm status` reports rules that cannot be read.
+        ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
+    }
     let result = attachment.result.unwrap_or_default();
     let heading = format!("{} of {sandbox} is connected to {} ({})", attachment.ifname, network.name, driver(&network));
     let text = result_text(style, &heading, &attachment.netns, &parse_result(&result, network.known_version()?)?);

@@ -14,7 +14,7 @@ use system::daemon::has_systemd;
 use system::file::is_same_file;
 use system::process::{Call, run};
 
-use super::upgrade::upgrade;
+use super::upgrade::{installed_version, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
 use crate::installation::hidden::{self, hiding_files};
 use crate::installation::units::{self, DEFAULT_UNITS, is_default_plugin_dir, systemctl};
@@ -80,6 +80,7 @@ pub(crate) fn install(
         installation.pending_units().extend(new_units.map(String::from));
         STATE_DIRECTORIES.into_iter().for_each(|directory| installation.record_missing(Path::new(directory)));
     }
+    let previous_version = if root.is_none() { installed_version(&plugin_dir) } else { None };
     let kept = installation.install(&items)?;
 
     let unit_files: Vec<PathBuf> = units.iter().map(|(name, _)| unit_dir.join(name)).collect();
@@ -94,7 +95,7 @@ pub(crate) fn install(
     if root.is_none() {
         let mut runtime = runtime.clone();
         runtime.path.insert_str(0, &format!("{}:", plugin_dir.display()));
-        let upgraded = upgrade(&runtime)?;
+        let upgraded = upgrade(&runtime, previous_version.as_deref())?;
         output.text = upgraded.text + &start_units(&mut installation);
         output.json["upgrade"] = upgraded.json;
 

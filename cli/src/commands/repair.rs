@@ -27,7 +27,8 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     }
 
     let mode = if arguments.dry_run { RepairMode::DryRun } else { RepairMode::Differences };
-    repair_containers(runtime, network.as_deref(), mode, style)
+    let Repaired { changes, summary, json } = repair_containers(runtime, network.as_deref(), mode, style)?;
+    Ok(Output::new(changes + &summary, json))
 }
 
 /// `cnm repair --watch`. Returns only if it fails.
@@ -40,13 +41,22 @@ fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option
     store::used_network_name(runtime, argument, &runtime.attachments()?).map(Some)
 }
 
+/// The output of a repair.
+pub(super) struct Repaired {
+    /// The lines about what was not intact.
+    pub(super) changes: String,
+    /// The line that counts the intact connections.
+    pub(super) summary: String,
+    pub(super) json: Value,
+}
+
 /// Repairs the containers of one network, or of all.
 pub(super) fn repair_containers(
     runtime: &Runtime,
     network: Option<&str>,
     mode: RepairMode,
     style: Style,
-) -> Result<Output, Error> {
+) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     let mut host_text = String::new();
@@ -59,26 +69,22 @@ pub(super) fn repair_containers(
     let failed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
     if failed > 0 {
         // Errors are printed without colours.
-        let text = host_text + &text(&outcomes, dry_run, Style::PLAIN);
+        let text = host_text + &text(&outcomes, dry_run, Style::PLAIN) + &summary(&outcomes);
         let msg = format!("{failed} of {} connections cannot be repaired\n{text}", outcomes.len());
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
     let locator = Locator::default();
     let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, dry_run)).collect();
-    Ok(Output::new(host_text + &text(&outcomes, dry_run, style), json))
+    Ok(Repaired { changes: host_text + &text(&outcomes, dry_run, style), summary: summary(&outcomes), json })
 }
 
-/// One line for each attachment that is not intact, followed by the reasons, and a summary.
+/// One line for each attachment that is not intact, followed by the reasons.
 fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> String {
     let mut text = String::new();
-    let mut intact = 0;
     let locator = Locator::default();
     for (attachment, outcome) in outcomes {
         let (state, reasons) = match outcome {
-            Outcome::Intact => {
-                intact += 1;
-                continue;
-            }
+            Outcome::Intact => continue,
             Outcome::NotChecked(reason) => ("not checked", vec![reason.clone()]),
             Outcome::Disconnected => ("disconnected meanwhile", Vec::new()),
             Outcome::Repaired(differences) => {
@@ -95,12 +101,16 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
         text.push_str(&format!("{}: {ifname} of {name} {state}\n", style.bold(network)));
         reasons.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape_control_characters(reason))));
     }
-
-    if intact > 0 || outcomes.is_empty() {
-        let connections = if intact == 1 { "connection is" } else { "connections are" };
-        text.push_str(&format!("{intact} {connections} intact\n"));
-    }
     text
+}
+
+/// The line that counts the intact attachments. Empty if all have a line of their own.
+fn summary(outcomes: &[(Attachment, Outcome)]) -> String {
+    match outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Intact)).count() {
+        0 if !outcomes.is_empty() => String::new(),
+        1 => "1 connection is intact\n".into(),
+        intact => format!("{intact} connections are intact\n"),
+    }
 }
 
 fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {

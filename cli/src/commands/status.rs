@@ -3,7 +3,7 @@
 use cni::Error;
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
-use networks::guarded_ports::DroppingChain;
+use networks::guarded_ports;
 use networks::health::{self, Findings, Network, NetworkReport};
 use serde_json::json;
 use system::process::is_root;
@@ -27,7 +27,9 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(tested_table(&report.hosts, style));
     }
 
-    tables.extend(report.dropping_chains.iter().map(DroppingChain::describe));
+    if !report.dropping_chains.is_empty() {
+        tables.push(guarded_ports::describe(&report.dropping_chains));
+    }
     tables
         .extend(report.stale_rules.iter().map(|users| format!("`cnm repair` deletes stale firewall rules: {users}\n")));
 
@@ -65,6 +67,9 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         );
     }
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
+    if is_root() {
+        text += &guarded_ports::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
+    }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});
     (json["examined"], json["notExamined"]) = (json!(findings.examined), json!(findings.not_examined));

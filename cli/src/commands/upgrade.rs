@@ -8,11 +8,13 @@ use std::time::Duration;
 use cni::Error;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
-use networks::guarded_ports::{DroppingChain, dropping_chains};
+use networks::guarded_ports::dropping_chains;
 use networks::repair::adopt::adopt_endpoints;
+use networks::upgrade::{FirewallUpgrade, find_cut_off_networks};
 use serde_json::json;
 use system::daemon::{UPGRADE_INTERVAL, has_systemd};
 use system::file::is_same_file;
+use system::process::{Call, run};
 use system::programs::{is_own_binary, is_own_daemon};
 use system::running::{self, RunningProcess, Signal};
 use system::upgrade::Relaunch;
@@ -20,6 +22,7 @@ use system::wait::wait_until;
 
 use super::repair::repair_containers;
 use crate::installation::units::{AGENT_UNIT, REPAIR_UNIT, systemctl};
+use crate::installation::warn;
 use crate::output::{Output, Style};
 
 /// How long a daemon may need to execute its new binary, or a supervisor to start it again.
@@ -30,7 +33,12 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
-pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
+pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Result<Output, Error> {
+    // The host gets its setting first, because the new daemons follow it.
+    let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
+        eprintln!("warning: {error}; correct that, and run `cnm upgrade` again");
+        FirewallUpgrade::default()
+    });
     if has_systemd() {
         // Units may have changed, and a process gets its settings only when it starts.
         let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
@@ -57,22 +65,41 @@ pub(crate) fn upgrade(runtime: &Runtime) -> Result<Output, Error> {
         Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
         Err(error) => eprintln!("warning: {error}"),
     }
-    match repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN) {
+    let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
+    let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
+    match repaired {
         Ok(repaired) => {
-            text.push_str(&repaired.text);
+            text.push_str(&repaired.changes);
+            if cut_off.is_empty() {
+                text.push_str(&repaired.summary);
+            }
             json["repaired"] = repaired.json;
         }
         Err(error) => eprintln!("warning: {error}"),
     }
-    match dropping_chains() {
-        Ok(chains) if chains.is_empty() => {}
-        Ok(chains) => {
-            text.extend(chains.iter().map(DroppingChain::describe));
-            json["droppingChains"] = json!(chains);
-        }
-        Err(error) => eprintln!("warning: {error}"),
+
+    let chains = dropping_chains().map_err(warn).unwrap_or_default();
+    text.push_str(&firewall.describe(&chains));
+    if !chains.is_empty() {
+        json["droppingChains"] = json!(chains);
+    }
+    if !cut_off.is_empty() {
+        text.extend(cut_off.iter().map(|sentence| format!("{sentence}\n")));
+        json["cutOff"] = json!(cut_off);
     }
     Ok(Output::new(text, json))
+}
+
+/// The version of cnm whose plugin `firewall` is in a directory. `None` if the plugin is missing or another project's.
+pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
+    let plugin = plugin_dir.join("firewall");
+    if !is_own_binary(&plugin).ok()? {
+        return None;
+    }
+    // It begins with `CNI firewall plugin v1.9.1+cnm0.3.0`.
+    let output = run(&Call::new(&plugin)).ok()?;
+    let first_line = str::from_utf8(&output.stderr).ok()?.lines().next()?;
+    Some(first_line.rsplit_once("+cnm")?.1.to_owned())
 }
 
 /// Restarts a unit if it runs. `systemctl try-restart` fails for one that does not exist.

@@ -12,11 +12,14 @@ use serde_json::{Map, Value};
 use system::coprocess::Coprocess;
 use system::process::Call;
 
+use crate::published_ports::CurrentNetworks;
+
 /// What is known about the plugins during one command, and their processes.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// The configuration keys, by the type of the plugin.
     pub(crate) keys: HashMap<String, Option<Vec<String>>>,
+    pub(crate) networks: CurrentNetworks,
     /// `None` if the plugin has to be executed for each call.
     processes: HashMap<PathBuf, Option<Coprocess>>,
 }

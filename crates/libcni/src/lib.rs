@@ -12,6 +12,7 @@ pub mod id;
 pub mod metadata;
 pub mod parallel;
 pub mod plugin_chain;
+pub mod published_ports;
 pub mod repair;
 pub mod runtime;
 pub mod sandbox;

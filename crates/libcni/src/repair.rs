@@ -4,6 +4,7 @@
 //! runtime calls them.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
+use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
@@ -11,6 +12,7 @@ use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
+use crate::published_ports::{Certainty, FIREWALL};
 use crate::runtime::Runtime;
 
 /// What is done with an attachment.
@@ -69,6 +71,16 @@ pub fn repair(
         return Ok(report);
     }
 
+    let certainty = runtime.update_published_ports(&mut network);
+    // Ports return only after the plugin `firewall` has said whether they are open.
+    let position = |kind: &str| network.plugins.iter().position(|plugin| plugin.kind == kind);
+    if let Some(portmap) = position("portmap")
+        && let Some(firewall) = position(FIREWALL)
+        && portmap < firewall
+    {
+        network.plugins.swap(portmap, firewall);
+    }
+
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
@@ -88,6 +100,11 @@ pub fn repair(
             request[OWN_IPAM_ONLY] = true.into();
             request[HOST_ONLY] = (mode == RepairMode::HostOnly).into();
         } else if mode == RepairMode::HostOnly {
+            continue;
+        }
+        // A typing error in the network's file must not bring back a value that the file has replaced.
+        let is_uncertain = plugin.kind == FIREWALL && certainty == Certainty::MayBeOutdated;
+        if is_uncertain && is_intact_with_any_setting(&chain, plugin, &request) {
             continue;
         }
 
@@ -112,6 +129,15 @@ pub fn repair(
         }
     }
     Ok(report)
+}
+
+/// Whether CHECK of the plugin `firewall` succeeds with one of the values of `acceptPublishedPorts`.
+fn is_intact_with_any_setting(chain: &PluginChain<'_>, firewall: &Plugin, request: &Value) -> bool {
+    let mut request = request.clone();
+    [None, Some(false), Some(true)].into_iter().any(|value| {
+        request[ACCEPT_PUBLISHED_PORTS] = value.into();
+        chain.send(Command::Check.as_str(), firewall, &request).is_ok()
+    })
 }
 
 /// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.

@@ -16,7 +16,8 @@ use system::process::is_root;
 
 use crate::batch::Batch;
 use crate::cache::{Attachment, Cache};
-use crate::configuration::Plugin;
+use crate::configuration::{NetworkConfig, Plugin};
+use crate::published_ports::Certainty;
 
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
@@ -150,6 +151,14 @@ impl Runtime {
 
     fn ask_for_keys(&self, kind: &str) -> Option<Vec<String>> {
         delegate::ask_for_keys(&delegate::find(&self.path, kind).ok()?)
+    }
+
+    /// Gives a saved configuration the [current value](crate::published_ports) of `acceptPublishedPorts`.
+    pub fn update_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
+        match self.batch() {
+            Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
+            None => self.batched().update_published_ports(network),
+        }
     }
 
     /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the

@@ -4,6 +4,9 @@ use ipnet::IpNet;
 
 use crate::Backend;
 
+/// The key of [`Forwarding::accepts_published`], in the plugin `firewall` and in the host's settings.
+pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
+
 /// Accepts forwarded packets of an attachment that the host's own policy would drop. The ingress policy says which
 /// packets from other networks are dropped nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +21,9 @@ pub struct Forwarding {
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
-    /// Connections that the host redirects to the attachment are accepted, too. Otherwise only the host's own rules
-    /// open its published ports.
-    pub accepts_published: bool,
+    /// Whether the network's published ports are opened through another firewall's default of drop. `None`: the host's
+    /// settings decide.
+    pub accepts_published: Option<bool>,
     /// The firewall that has the rules.
     pub forwarding_backend: ForwardingBackend,
     /// Name of the iptables chain for the administrator's own rules. Packets pass it before they are accepted.

@@ -56,7 +56,7 @@ pub use firewall::{
     ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_DIRECTORY,
     OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
 };
-pub use forwarding::{Forwarding, ForwardingBackend, Ingress};
+pub use forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};
 pub use host::Host;
 pub use host_device::{host_device, is_attached_by_us};
 pub use host_part::{default_host_prefix, other_parts, preferred_part};

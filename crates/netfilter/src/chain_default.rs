@@ -1,8 +1,9 @@
-//! The default of another program's chain: its policy, and the rules without a condition at its end.
+//! The default of another program's chain: its first rule that refuses every packet, or else its policy. The rules that
+//! log right before that belong to it.
 //!
 //! The accept rules of cnm override only the default. All rules before it are explicit, and decide first.
 
-use model::KernelError;
+use model::{Family, KernelError};
 
 /// What a rule does, as far as the default of its chain depends on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,7 +12,9 @@ pub(crate) enum Effect {
     Accept,
     /// It drops or rejects every packet.
     RefuseAll,
-    /// It rejects every packet for which its response exists: `reject with icmp type …`, `reject with tcp reset`.
+    /// It rejects every IPv4 packet: `reject with icmp type …` in a table of both families.
+    RejectIpv4,
+    /// It rejects every packet for which its response exists: `reject with icmpv6 type …`, `reject with tcp reset`.
     RejectSome,
     /// It only logs or counts, with no other condition than a rate limit.
     Log,
@@ -22,8 +25,12 @@ pub(crate) enum Effect {
 }
 
 impl Effect {
+    fn refuses_all(&self, family: Family) -> bool {
+        *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
+    }
+
     const fn may_be_default(&self) -> bool {
-        matches!(self, Self::RefuseAll | Self::RejectSome | Self::Log)
+        matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
 }
 
@@ -40,47 +47,54 @@ pub(crate) struct ChainDefault {
     pub(crate) start: usize,
     /// It drops or rejects packets.
     pub(crate) refuses: bool,
-    /// No packet gets to it, because an explicit rule refuses all.
-    pub(crate) is_unreachable: bool,
     /// The index of the last explicit rule that does not just accept or log.
     last_explicit: Option<usize>,
 }
 
 impl ChainDefault {
-    /// Finds the default of the chain whose rules have these `effects`.
-    pub(crate) fn find(has_policy_drop: bool, effects: &[Effect], list: ListEffects<'_>) -> Result<Self, KernelError> {
-        let (mut start, mut refuses) = (effects.len(), has_policy_drop);
-        for effect in effects.iter().rev() {
-            let effect = if let Effect::Jump(chain) = effect { &effect_of_chain(chain, list)? } else { effect };
-            if !effect.may_be_default() {
+    /// Finds the default for the packets of a family, in the chain whose rules have these `effects`.
+    pub(crate) fn find(
+        family: Family,
+        has_policy_drop: bool,
+        effects: &[Effect],
+        list: ListEffects<'_>,
+    ) -> Result<Self, KernelError> {
+        let mut passed = Vec::new();
+        for effect in effects {
+            let effect = match effect {
+                Effect::Jump(chain) => effect_of_chain(family, chain, &list(chain)?),
+                other => other.clone(),
+            };
+            if effect.refuses_all(family) {
                 break;
             }
-            refuses |= *effect == Effect::RefuseAll;
-            start -= 1;
+            passed.push(effect);
         }
 
-        let explicit = &effects[..start];
-        let last_explicit = explicit.iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
-        Ok(Self { start, refuses, is_unreachable: explicit.contains(&Effect::RefuseAll), last_explicit })
+        let start = passed.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
+        let last_explicit = passed[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
+        Ok(Self { start, refuses: has_policy_drop || passed.len() < effects.len(), last_explicit })
     }
 
-    /// Whether an accept rule with this index decides before an explicit rule.
-    pub(crate) fn is_overriding(&self, index: usize) -> bool {
-        self.last_explicit.is_some_and(|last| index < last)
+    /// Says why an accept rule must not have this index. `None` if it may.
+    pub(crate) fn find_misplacement(&self, index: usize) -> Option<&'static str> {
+        if index >= self.start {
+            return Some("after a rule that refuses every packet");
+        }
+        (index < self.last_explicit?).then_some("before rules that must decide first")
     }
 }
 
 /// The effect of a jump to a chain. An empty chain is explicit: its rules may be added later.
-fn effect_of_chain(chain: &str, list: ListEffects<'_>) -> Result<Effect, KernelError> {
-    if chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest)) {
-        return Ok(Effect::Log);
+fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
+    let is_ufw_default =
+        chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
+    match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
+        Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
+        None if !effects.is_empty() => Effect::Log,
+        _ if is_ufw_default => Effect::Log,
+        _ => Effect::Other,
     }
-
-    let effects = list(chain)?;
-    if effects.is_empty() || !effects.iter().all(Effect::may_be_default) {
-        return Ok(Effect::Other);
-    }
-    Ok(if effects.contains(&Effect::RefuseAll) { Effect::RefuseAll } else { Effect::Log })
 }
 
 #[cfg(test)]
@@ -107,24 +121,24 @@ mod tests {
                 _ => "",
             }))
         };
-        ChainDefault::find(false, &effects(rules), &mut list).unwrap()
+        ChainDefault::find(Family::V4, false, &effects(rules), &mut list).unwrap()
     }
 
     #[test]
-    fn the_default_is_the_end_of_a_chain_that_only_logs_and_refuses() {
+    fn the_default_begins_with_the_logging_before_the_first_refusal() {
         for (rules, start, refuses) in [
             ("", 0, false),
             ("ban accept log", 2, false),
             ("ban log drop", 1, true),
             ("ban logging logdrop", 1, true),
-            ("drop ban", 2, false),
+            ("accept log drop ban drop", 1, true),
+            ("logdrop accept", 0, true),
             ("ban empty", 2, false),
             ("ban filter", 2, false),
             ("ufw-after-forward ufw-after-logging-forward ufw-reject-forward ufw-track-forward", 1, false),
         ] {
             assert_eq!((find(rules).start, find(rules).refuses), (start, refuses), "{rules}");
         }
-        assert!(find("drop accept").is_unreachable && !find("accept drop").is_unreachable);
     }
 
     #[test]
@@ -132,11 +146,11 @@ mod tests {
         for (rules, expected) in [
             ("accept ban", true),
             ("accept empty drop", true),
-            ("accept drop accept", true),
+            ("accept drop ban", false),
             ("accept log accept drop", false),
             ("accept logdrop", false),
         ] {
-            assert_eq!(find(rules).is_overriding(0), expected, "{rules}");
+            assert_eq!(find(rules).find_misplacement(0).is_some(), expected, "{rules}");
         }
     }
 }

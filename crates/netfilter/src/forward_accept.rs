@@ -11,6 +11,8 @@ use model::{Family, OwnerTag};
 pub(crate) const FORWARD: &str = "FORWARD";
 /// The reference plugin's chain with accept rules. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
+/// A chain of iptables that exists only while ufw is active. `ufw disable` leaves its jumps in `FORWARD`.
+pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
 /// Comment of the rule that jumps from `FORWARD` to [`CNI_FORWARD`].
 pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
@@ -26,6 +28,8 @@ pub(crate) struct ForwardAccept {
     pub(crate) device: Option<String>,
     pub(crate) subnet: IpNet,
     pub(crate) inbound: InboundConnections,
+    /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. `None`: yes, except by ufw's `FORWARD`.
+    pub(crate) accepts_published: Option<bool>,
     /// In iptables, packets from the subnet and responses are accepted before the host's rules, as by the reference
     /// plugin.
     pub(crate) is_first: bool,
@@ -35,10 +39,9 @@ pub(crate) struct ForwardAccept {
     pub(crate) chain: String,
 }
 
-/// The new connections to a subnet that are accepted.
+/// The new connections to a subnet that may be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InboundConnections {
-    None,
     /// Those that the host redirects, for example from a published port.
     Redirected,
     All,
@@ -48,14 +51,10 @@ impl ForwardAccept {
     /// `record` is the name of the chain of table `inet cnm` that records who needs the rules.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let (comment, chain) = (format!("{COMMENT_PREFIX}{record}"), format!("CNM-{}", OwnerTag::short_hash(record)));
-        Self { device, subnet, inbound, is_first: true, comment, chain }
+        Self { device, subnet, inbound, accepts_published: None, is_first: true, comment, chain }
     }
 
     pub(crate) fn family(&self) -> Family {
         Family::of(self.subnet.addr())
-    }
-
-    pub(crate) fn has_inbound(&self) -> bool {
-        self.inbound != InboundConnections::None
     }
 }

@@ -24,12 +24,13 @@ mod wire;
 
 pub use conntrack::IsOwnAddress;
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
-pub use firewall::{ConfiningChain, GuardedPorts, HostFirewall};
+pub use firewall::{DefaultDropChain, HostFirewall, UntouchedChain};
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
+pub use nftables::upgrade::is_settings_upgrade_pending;
 pub use notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use redirection::Redirection;
 pub use sandbox_monitor::{SandboxChange, SandboxMonitor};

@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
+use crate::forward_accept::UFW_CHAIN;
 use crate::gateway_dns;
-use crate::iptables::ufw;
 use crate::nftables::definition::INET;
 use crate::nftables::other_tables::FIREWALLD;
 use crate::notifications::NFTABLES_GROUP;
@@ -22,8 +22,6 @@ const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 pub enum FirewallDamage {
     /// Another firewall may drop their packets, or be meant to.
     Possible,
-    /// An allow-list has changed. It may concern a single container.
-    AllowListChanged,
     /// Rules or elements of cnm are deleted.
     RulesDeleted,
     /// A table of cnm is deleted, with the administrator's rules in it.
@@ -129,9 +127,8 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         Event::RuleDeleted(_) if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
         // firewalld forgets the subnets in its zones when it is reloaded.
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
-        Event::RuleAdded(rule) | Event::RuleDeleted(rule) if ufw::ROUTE_CHAINS.contains(&&*rule.chain) => {
-            Some(FirewallDamage::AllowListChanged)
-        }
+        // ufw has become active.
+        Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
         // The accept rules of cnm may have to move. In a table of cnm, the rule may come from a saved file.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
             Some(FirewallDamage::Possible)

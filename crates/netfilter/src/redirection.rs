@@ -13,7 +13,7 @@ pub(crate) struct HostPort {
 }
 
 /// A port of the host whose packets are sent to an endpoint (destination NAT).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Redirection {
     /// The protocol of both ports.
     pub protocol: Protocol,

@@ -1,36 +1,144 @@
 //! Says which published ports cnm opens in firewalls that drop by default.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use agent_protocol::Request;
+use agent_protocol::status::Status;
 use cni::Error;
-use model::Protocol;
-use netfilter::{GuardedPorts, HostFirewall};
-use serde::Serialize;
+use firewall_settings::FILE;
+use libcni::cache::Attachment;
+use model::{Family, Protocol, ingress_addresses};
+use netfilter::{HostFirewall, Redirection};
+use serde::{Serialize, Serializer};
+
+use crate::cluster::agent;
 
 /// How many ports a sentence lists.
 const PORTS_IN_TEXT: usize = 20;
+/// The container's port of an ingress port, if `overlay-agent` does not say it.
+const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program that drops forwarded packets by default.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct DroppingChain {
     /// The chain and its table.
     pub chain: String,
-    /// The published ports that cnm accepts unless a rule of the chain refuses a packet, like `8080/tcp`.
-    pub open: Vec<String>,
-    /// Those that only the rules of the chain accept.
-    pub closed: Vec<String>,
+    /// Whether it is `FORWARD` of iptables, and ufw is active.
+    #[serde(rename = "ufw")]
+    pub has_ufw: bool,
+    /// The published ports that cnm accepts unless a rule of the chain refuses a packet. JSON has them like `8080/tcp`.
+    #[serde(serialize_with = "serialize_ports")]
+    pub open: Vec<Redirection>,
+    /// The published ports that only the rules of the chain accept.
+    #[serde(serialize_with = "serialize_ports")]
+    pub closed: Vec<Redirection>,
 }
 
-/// The chains that drop by default, except those of kill switches and firewalld.
+/// The chains that drop by default, except firewalld's and those to which cnm adds no rules.
 ///
 /// # Errors
-/// If the rules cannot be read.
+/// If the rules or the host's settings cannot be read.
 pub fn dropping_chains() -> Result<Vec<DroppingChain>, Error> {
-    let names =
-        |ports: BTreeSet<(u16, Protocol)>| ports.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
-    let chain =
-        |GuardedPorts { chain, open, closed }| DroppingChain { chain, open: names(open), closed: names(closed) };
-    Ok(HostFirewall::new(linux::is_own_address).guarded_ports()?.into_iter().map(chain).collect())
+    let mut firewall = HostFirewall::new(linux::is_own_address);
+    let by_family = firewall.default_drop_chains()?;
+    if by_family.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ports = forwarded_ports(&mut firewall)?;
+
+    let mut chains = Vec::new();
+    for families in by_family.chunk_by(|one, next| one.name == next.name) {
+        let mut chain =
+            DroppingChain { chain: families[0].name.clone(), has_ufw: families[0].has_ufw, ..DroppingChain::default() };
+        for port in &ports {
+            let (address, _) = port.target;
+            let Some(rules) = families.iter().find(|rules| rules.family == Family::of(address)) else { continue };
+            if rules.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
+                chain.open.push(port.clone());
+            } else {
+                chain.closed.push(port.clone());
+            }
+        }
+        chains.push(chain);
+    }
+    Ok(chains)
+}
+
+/// The published ports whose packets the host forwards. For an ingress port without a container on this host, the
+/// target's address only stands for all ingress addresses.
+fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
+    let mut ports = firewall.redirections()?;
+    let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
+    ports.retain(|port| !port.host.is_some_and(|host| host.is_loopback()));
+
+    let mut remote = firewall.ingress_ports()?;
+    remote.retain(|port| !local.contains(port));
+    let container_ports = if remote.is_empty() { BTreeMap::new() } else { ingress_container_ports() };
+    for (protocol, port) in remote {
+        let container_port = container_ports.get(&(protocol.number(), port)).copied().unwrap_or(UNKNOWN_PORT);
+        let target = (ingress_addresses(Family::V4).addr(), container_port);
+        ports.push(Redirection { protocol, port, host: None, target });
+    }
+    Ok(ports)
+}
+
+/// The container's port for the protocol number and host port of each ingress port. Empty if the agent does not answer.
+fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
+    let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
+    let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);
+    let ports = endpoints.flat_map(|located| &located.endpoint.ports);
+    ports.map(|port| ((port.protocol, port.port), port.target.port())).collect()
+}
+
+/// The published ports that only ufw's rules open.
+pub(crate) fn left_to_ufw(chains: &[DroppingChain]) -> Vec<Redirection> {
+    chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
+}
+
+/// Says which ports of these containers only ufw's rules open, and how. Empty if there is no such port.
+///
+/// # Errors
+/// If the rules or the host's settings cannot be read.
+pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
+    let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
+    let mut ports = left_to_ufw(&dropping_chains()?);
+    ports.retain(|port| addresses.contains(&port.target.0));
+    Ok(ufw_advice(&ports))
+}
+
+/// Some lines for the administrator about each chain, and about the ports that only ufw's rules open.
+pub fn describe(chains: &[DroppingChain]) -> String {
+    let text: String = chains.iter().map(DroppingChain::describe).collect();
+    text + &ufw_advice(&left_to_ufw(chains))
+}
+
+fn ufw_advice(ports: &[Redirection]) -> String {
+    if ports.is_empty() {
+        return String::new();
+    }
+    format!(
+        "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them. To allow all:\n{}",
+        list(ports),
+        ufw_commands(ports)
+    )
+}
+
+/// One indented line for each command that opens some of the ports. ufw sees the container's port.
+pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
+    let targets: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.target.1)).collect();
+    let targets = Vec::from_iter(targets.into_iter().filter(|(_, port)| *port != UNKNOWN_PORT));
+    let mut text = String::new();
+    for range in targets.chunk_by(|(protocol, port), next| *next == (*protocol, port.wrapping_add(1))) {
+        let (protocol, first) = range[0];
+        let (_, last) = range[range.len() - 1];
+        let numbers = if first == last { first.to_string() } else { format!("{first}:{last}") };
+        text += &if protocol == Protocol::Sctp {
+            format!("  ufw has no command for {numbers}/sctp: set acceptPublishedPorts to true in its network\n")
+        } else {
+            format!("  ufw route allow to any port {numbers} proto {protocol}\n")
+        };
+    }
+    text
 }
 
 impl DroppingChain {
@@ -40,22 +148,49 @@ impl DroppingChain {
     }
 
     /// Some lines for the administrator.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
             text += &format!("  published ports that only its own rules open: {}\n", list(&self.closed));
         }
-        if !self.open.is_empty() || self.closed.is_empty() {
-            let open = if self.open.is_empty() { "none yet".into() } else { list(&self.open) };
+        if !self.open.is_empty() {
+            let open = list(&self.open);
             text += &format!("  published ports that are open unless one of its rules refuses the client: {open}\n");
-            text += "  to keep them closed, set \"acceptPublishedPorts\": false in the plugin firewall, or add a rule that \
-                     drops redirected (DNAT) connections\n";
+            text += &format!(
+                "  to keep them closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's plugin \
+                 firewall, which has precedence\n"
+            );
         }
         text
     }
 }
 
-fn list(ports: &[String]) -> String {
-    let (first, rest) = ports.split_at(ports.len().min(PORTS_IN_TEXT));
+/// The host's ports, like `8080/tcp`, sorted and each once.
+fn names(ports: &[Redirection]) -> Vec<String> {
+    let numbers: BTreeSet<(u16, Protocol)> = ports.iter().map(|port| (port.port, port.protocol)).collect();
+    numbers.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect()
+}
+
+fn serialize_ports<S: Serializer>(ports: &[Redirection], serializer: S) -> Result<S::Ok, S::Error> {
+    names(ports).serialize(serializer)
+}
+
+/// The host's ports for a sentence.
+pub(crate) fn list(ports: &[Redirection]) -> String {
+    let names = names(ports);
+    let (first, rest) = names.split_at(names.len().min(PORTS_IN_TEXT));
     if rest.is_empty() { first.join(", ") } else { format!("{} and {} more", first.join(", "), rest.len()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ufw_gets_the_containers_ports_and_ranges_of_them() {
+        let port = |(protocol, to)| Redirection { protocol, port: 1, host: None, target: ([10, 0, 0, 2].into(), to) };
+        let ports = [(Protocol::Tcp, 81), (Protocol::Tcp, 80), (Protocol::Tcp, 80), (Protocol::Udp, 82)].map(port);
+        let expected = "  ufw route allow to any port 80:81 proto tcp\n  ufw route allow to any port 82 proto udp\n";
+        assert_eq!(ufw_commands(&ports), expected);
+    }
 }

@@ -9,6 +9,8 @@
 //! |---|---|
 //! | [`watch`] | `cnm repair --watch` |
 //! | [`health`] | `cnm status` |
+//! | [`upgrade`] | what `cnm upgrade` does and says about other firewalls |
+//! | [`guarded_ports`] | which published ports cnm opens in firewalls that drop by default |
 //! | [`repair`] | restores what other programs have changed |
 //! | [`connect`] | connects, disconnects and checks containers |
 //! | [`create`] | creates networks: settings, defaults, subnet pools and checks |
@@ -53,4 +55,5 @@ pub mod shared_overlay;
 pub mod store;
 pub mod subnets;
 pub mod target;
+pub mod upgrade;
 pub mod watch;

@@ -6,8 +6,10 @@
 use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
+use libcni::published_ports;
 use libcni::runtime::Runtime;
-use serde_json::Value;
+use model::ACCEPT_PUBLISHED_PORTS;
+use serde_json::{Value, json};
 
 use crate::cluster::definitions::{self, definition};
 use crate::create::checks::name_in_use;
@@ -83,6 +85,9 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
         keys.retain(|key, _| !OWN_KEYS.contains(&key.as_str()));
         keys.extend(keys.clone().get("ipam").map(|ipam| ("ranges".to_owned(), ipam["ranges"].clone())));
         keys.remove("ipam");
+        if let Some(value) = published_ports::setting_of(network) {
+            keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
+        }
         keys
     });
     let settings = definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));

@@ -3,7 +3,7 @@
 use cni::json::Node;
 use cni::{Error, Request};
 use model::configuration::is_deleting;
-use model::{Backend, ForwardingBackend, Ingress};
+use model::{ACCEPT_PUBLISHED_PORTS, Backend, ForwardingBackend, Ingress};
 
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
@@ -13,7 +13,7 @@ const MAX_CHAIN_NAME: usize = 28;
 pub struct Firewall {
     pub(crate) forwarding_backend: ForwardingBackend,
     pub(crate) ingress: Ingress,
-    pub(crate) accepts_published: bool,
+    pub(crate) accepts_published: Option<bool>,
     pub(crate) admin_chain: String,
     pub(crate) zone: String,
 }
@@ -33,7 +33,7 @@ fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
     Ok(Firewall {
         forwarding_backend: parse_backend(conf)?,
         ingress: parse_ingress(conf)?,
-        accepts_published: conf.optional_flag("acceptPublishedPorts")?.unwrap_or(default.accepts_published),
+        accepts_published: conf.optional_flag(ACCEPT_PUBLISHED_PORTS)?,
         admin_chain: parse_admin_chain(conf)?.unwrap_or(&default.admin_chain).to_owned(),
         zone: zone.to_owned(),
     })
@@ -44,7 +44,7 @@ impl Default for Firewall {
         Self {
             forwarding_backend: ForwardingBackend::Auto,
             ingress: Ingress::Open,
-            accepts_published: true,
+            accepts_published: None,
             admin_chain: "CNI-ADMIN".into(),
             zone: "trusted".into(),
         }

@@ -23,7 +23,8 @@ firewall: accepts the forwarded traffic of a container, and of its published por
 would drop it. Can isolate networks from each other. List it after the plugin that attaches the container.
 Keys:
   backend                 nftables, iptables or firewalld; default: firewalld if it runs, else nftables, else iptables
-  acceptPublishedPorts    false: where another firewall drops by default, only its own rules open published ports
+  acceptPublishedPorts    whether published ports are opened through another firewall's default of drop;
+                          default: the same key in /etc/cni/cnm-firewall.json, else true unless ufw is active
   ingressPolicy           open (default)
                           same-bridge: drops traffic from other bridges that have an ingress policy
                           isolated: drops traffic from containers on the same bridge, too

@@ -14,12 +14,12 @@ use crate::iptables::programs::{Program, has_legacy_table};
 use crate::iptables::{accept, cni_forward as iptables};
 use crate::nftables::Required;
 use crate::nftables::forward_filter::OWNERS;
-use crate::nftables::forwarding::owner_element;
+use crate::nftables::forwarding::{ACCEPT_BESIDE_IPTABLES, accepts, owner_element, recorded_settings, records_of};
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::{self, Select};
 use crate::wire::{Answer, Nft, Question, Step};
 
-fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
+pub(super) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
@@ -82,6 +82,31 @@ impl HostFirewall {
         let accepts = Required::of(&Owner::new("", "", ""), &intents).accepts();
         forwardings_by_iptables(&intents).next().is_some()
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
+    }
+
+    /// Whether another value of `acceptPublishedPorts` is recorded for the network than the intents have.
+    pub(super) fn has_changed_setting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
+        let Some(forwarding) = forwardings(intents).next() else { return Ok(false) };
+        let Some(accept) = Required::beside_iptables(owner, forwarding).accepts().pop() else { return Ok(false) };
+        let Some(nft) = self.nft()? else { return Ok(false) };
+        Ok(recorded_settings(nft, &accept)?.into_iter().any(|value| Some(value) != forwarding.accepts_published))
+    }
+
+    /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, which include the driver's.
+    pub(super) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
+        let nft = self.required_nft()?;
+        let mut in_iptables = Vec::new();
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let mut records = records_of(nft, forwarding.device.as_deref())?;
+            let mut steps = other_tables::correct(nft, &accepts(&records))?;
+            records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
+            in_iptables = accepts(&records);
+            let answers = nft.ask(&accept::questions(&in_iptables))?.answers;
+            steps.extend(accept::create(nft, &in_iptables, &answers, &forwarding.admin_chain)?);
+            Ok((Some(generation), steps))
+        })?;
+        accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, false)
     }
 
     /// Installs what iptables needs. nftables is complete already.

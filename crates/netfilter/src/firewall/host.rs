@@ -169,7 +169,8 @@ impl HostFirewall {
         let installed = result.map_err(|error| explain(error, nft))?;
         self.note(installed);
         self.restore_in_other_tables(&accepts)?;
-        accept::create_in_legacy(&accepts, admin, installed.has_new_chains || installed.had_loaded_users)?;
+        let is_first = installed.has_new_chains || installed.had_loaded_users;
+        accept::create_in_legacy(self.required_nft()?, &accepts, admin, is_first)?;
         if !accepts.is_empty() {
             self.plan_zone(&owner.network, intents, &accepts, firewalld.as_ref());
         }
@@ -213,7 +214,7 @@ impl HostFirewall {
         if !accepts.is_empty() {
             let answers = nft.ask(&accept::questions(&accepts))?.answers;
             differences.extend(accept::compare(nft, &accepts, &answers)?);
-            differences.extend(accept::compare_legacy(&accepts)?);
+            differences.extend(accept::compare_legacy(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }
         Ok(differences)

@@ -1,6 +1,6 @@
 //! Ports that all hosts of an overlay publish, for `overlay-agent`.
 
-use model::{Family, KernelError, Publication};
+use model::{Family, KernelError, Protocol, Publication};
 
 use crate::conntrack;
 use crate::firewall::host::HostFirewall;
@@ -19,6 +19,11 @@ impl HostFirewall {
     /// When the kernel does not list them.
     pub fn held_ports(&mut self) -> Result<Vec<HeldPort>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), list)
+    }
+
+    /// The ports that this host publishes for the containers of all hosts.
+    pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
+        self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
     /// Publishes the ports of overlays. `earlier` are the ports of the last call: connections to containers that only

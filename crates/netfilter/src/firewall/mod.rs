@@ -1,7 +1,6 @@
 //! [`HostFirewall`] selects the backends for each intent.
 
 mod accepting;
-mod guarded_ports;
 mod hand_over;
 mod host;
 mod ingress;
@@ -12,9 +11,8 @@ mod uninstall;
 mod upgrade;
 mod zones;
 
-pub use guarded_ports::GuardedPorts;
 pub use host::HostFirewall;
-pub use refusals::ConfiningChain;
+pub use refusals::{DefaultDropChain, UntouchedChain};
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -61,6 +59,7 @@ impl Firewall for HostFirewall {
         // Other calls need not list the users.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let is_unusual = is_conflict || self.has_new_users || self.has_met_loaded_rules || self.has_differences;
+        let is_unusual = is_unusual || self.has_changed_setting(owner, intents)?;
         if is_unusual && self.delete_contradicting(owner, intents)? && is_conflict {
             return self.install_intents(owner, intents);
         }

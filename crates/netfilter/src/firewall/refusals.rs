@@ -1,4 +1,4 @@
-//! Chains of other programs that drop the packets of a network, because they have no accept rules for it.
+//! Reports on the chains of other programs that drop forwarded packets by default.
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
@@ -6,26 +6,60 @@ use model::{Family, KernelError};
 use crate::chain_default::ChainDefault;
 use crate::firewall::host::HostFirewall;
 use crate::forward_accept::FORWARD;
-use crate::iptables::inbound::Forward;
+use crate::iptables::inbound::{Forward, is_ufw_active};
 use crate::iptables::programs::{Program, Variant, has_legacy_table};
-use crate::iptables::tables::{FILTER, Iptables};
-use crate::nftables::other_tables::ForwardChain;
-use crate::wire::{Nft, octets};
+use crate::iptables::tables::{FILTER, Iptables, find_programs};
+use crate::nftables::forwarding::parse_comment;
+use crate::nftables::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
+use crate::wire::{Nft, may_accept_new, octets};
 
-/// A chain that gets no accept rules from cnm, because its table also blocks the host's own packets.
+/// A chain that drops the packets of one family by default, and may get accept rules from cnm.
 #[derive(Debug)]
-pub struct ConfiningChain {
+pub struct DefaultDropChain {
+    /// The chain and its table, e.g. `chain FORWARD of iptables`.
+    pub name: String,
+    /// The family of the packets.
+    pub family: Family,
+    /// It is `FORWARD` of iptables, and ufw is active.
+    pub has_ufw: bool,
+    /// The subnets whose published ports cnm accepts there, unless an explicit rule refuses a packet.
+    pub opened_subnets: Vec<IpNet>,
+}
+
+/// A chain that gets no accept rules from cnm, because its table is forbidden or looks like a kill switch.
+#[derive(Debug)]
+pub struct UntouchedChain {
     /// Family and name of its table, e.g. `inet filter`.
     pub table: String,
     /// Its name.
     pub chain: String,
-    /// It has no rule that could accept a packet.
+    /// It has no rule that could accept a new connection.
     pub refuses_all: bool,
 }
 
 impl HostFirewall {
+    /// Lists the chains that drop by default. Omits firewalld's, and each [`UntouchedChain`] of nftables.
+    pub fn default_drop_chains(&mut self) -> Result<Vec<DefaultDropChain>, KernelError> {
+        let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
+        for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {
+            Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
+                let forward = Forward::read(tables, family)?;
+                if forward.default.refuses {
+                    let command = if family.is_v6() { "ip6tables" } else { "iptables" };
+                    let suffix = if variant == Variant::Legacy { "-legacy" } else { "" };
+                    let name = format!("chain {FORWARD} of {command}{suffix}");
+                    let has_ufw = is_ufw_active(tables, family)?;
+                    let opened_subnets = forward.opened_subnets(tables)?;
+                    chains.push(DefaultDropChain { name, family, has_ufw, opened_subnets });
+                }
+                Ok(())
+            })?;
+        }
+        Ok(chains)
+    }
+
     /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the
-    /// subnet. If it does, the administrator has written rules for the network. Omits each [`ConfiningChain`].
+    /// subnet. If it does, the administrator has written rules for the network. Omits each [`UntouchedChain`].
     ///
     /// # Errors
     /// When the rules cannot be read.
@@ -34,28 +68,50 @@ impl HostFirewall {
         if in_nftables.is_some() { Ok(in_nftables) } else { find_in_legacy(device, subnet) }
     }
 
-    /// The confining chains that drop forwarded packets, and whose own rules name neither the interface nor the subnet.
+    /// The untouched chains that drop forwarded packets, and whose own rules name neither the interface nor the subnet.
     ///
     /// # Errors
     /// When the rules cannot be read.
-    pub fn confining_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<ConfiningChain>, KernelError> {
+    pub fn untouched_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<UntouchedChain>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let names = names_in_rules(device, subnet);
         let mut found = Vec::new();
         for (chain, default) in refusing_chains(nft, subnet)? {
-            if chain.confines_host(nft)? && !nft.rules_contain(chain.table, Some(&chain.name), &names)? {
+            if chain.is_untouched(nft, Family::of(subnet.addr()))?
+                && !nft.rules_contain(chain.table, Some(&chain.name), &names)?
+            {
                 let table = format!("{} {}", chain.table.family, chain.table.name);
-                found.push(ConfiningChain { table, chain: chain.name, refuses_all: default.start == 0 });
+                let may_accept = nft.list_rules(chain.table, Some(&chain.name), |rule| Some(may_accept_new(rule)))?;
+                let refuses_all = may_accept.iter().take(default.start).all(|may_accept| !may_accept);
+                found.push(UntouchedChain { table, chain: chain.name, refuses_all });
             }
         }
         Ok(found)
     }
 }
 
+fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError> {
+    let mut chains = Vec::new();
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
+        for family in Family::BOTH.into_iter().filter(|family| chain.sees(*family)) {
+            let (rules, default) = chain.read(nft, family)?;
+            if default.refuses && !chain.is_untouched(nft, family)? {
+                let by_subnet = rules[..default.start].chunk_by(|rule, next| rule.comment == next.comment);
+                let opening = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
+                let accepts = opening.filter_map(|rules| parse_comment(&rules[0].comment));
+                let opened_subnets = accepts.map(|accept| accept.subnet).collect();
+                let name = format!("chain {} of {}", chain.name, chain.table);
+                chains.push(DefaultDropChain { name, family, has_ufw: false, opened_subnets });
+            }
+        }
+    }
+    Ok(chains)
+}
+
 fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
     let names = names_in_rules(device, subnet);
     for (chain, _) in refusing_chains(nft, subnet)? {
-        if !chain.confines_host(nft)? && !nft.contains(chain.table, &names)? {
+        if !chain.is_untouched(nft, Family::of(subnet.addr()))? && !nft.contains(chain.table, &names)? {
             return Ok(Some(format!("chain {} of {}", chain.name, chain.table)));
         }
     }
@@ -66,7 +122,7 @@ fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option
 fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, ChainDefault)>, KernelError> {
     let mut found = Vec::new();
     for chain in ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr()))) {
-        let (_, default) = chain.read(nft)?;
+        let (_, default) = chain.read(nft, Family::of(subnet.addr()))?;
         found.extend(default.refuses.then_some((chain, default)));
     }
     Ok(found)
@@ -93,7 +149,7 @@ fn find_in_legacy(device: &str, subnet: IpNet) -> Result<Option<String>, KernelE
         let words = [format!(" {device} "), format!(" {} ", subnet.trunc())];
         let names = |text: String| words.iter().any(|word| text.contains(word));
         let is_known = !tables.all_rules(FILTER, &|rule| names(format!("{rule} ")))?.is_empty();
-        let refuses = !is_known && Forward::read(tables)?.default.refuses;
+        let refuses = !is_known && Forward::read(tables, family)?.default.refuses;
         Ok(refuses.then(|| format!("chain {FORWARD} of the legacy iptables")))
     })
 }

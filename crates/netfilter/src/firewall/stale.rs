@@ -6,7 +6,7 @@ use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleUser, RuleUserId
 
 use crate::conntrack;
 use crate::errors::Errors;
-use crate::firewall::accepting::delete_accepts;
+use crate::firewall::accepting::{delete_accepts, forwardings};
 use crate::firewall::host::HostFirewall;
 use crate::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
@@ -70,7 +70,7 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// One sentence for each chain from a file that contradicts the intents.
+    /// One sentence for each chain that contradicts the intents.
     pub(super) fn find_contradictions(
         &mut self,
         owner: &Owner,
@@ -82,7 +82,7 @@ impl HostFirewall {
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
-    /// Deletes the chains from a file that contradict the intents. Returns whether there were some.
+    /// Deletes the chains that contradict the intents. Returns whether there were some.
     pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
         let all = nft.elements(&[&USERS])?;
@@ -91,8 +91,15 @@ impl HostFirewall {
             ruleset::delete_user_elements(nft, &|user| stale.contains(user), &delete_accepts(&owner.network))?;
         }
 
+        for forwarding in forwardings(intents) {
+            if !stale.is_empty() || forwarding.accepts_published.is_some() {
+                self.correct_accepts_of_network(forwarding)?;
+            }
+        }
+
         // A file of iptables has no mark, and may open the ports that are to stay closed.
-        let closes_ports = |intent: &Intent| matches!(intent, Intent::Forward(one) if !one.accepts_published);
+        let closes_ports =
+            |intent: &Intent| matches!(intent, Intent::Forward(one) if one.accepts_published == Some(false));
         self.has_met_loaded_rules |= all.iter().any(users::is_loaded) || intents.iter().any(closes_ports);
         Ok(!stale.is_empty())
     }

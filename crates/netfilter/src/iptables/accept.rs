@@ -8,12 +8,13 @@ use model::{Family, KernelError};
 use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::cni_forward::entry_rules;
-use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule};
+use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
 use crate::iptables::nf_tables_variant;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{Match, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
+use crate::nftables::forwarding::with_settings;
 use crate::wire::{Answer, Nft, Question, Step};
 
 /// The two rules of a subnet's chain, and the one that jumps to it.
@@ -63,7 +64,7 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut states = answers.iter().map(Answer::chain);
     let mut differences = Vec::new();
-    for (family, some) in by_family(accepts) {
+    for (family, some) in by_family(&with_settings(nft, accepts)?) {
         let state = states.next().flatten();
         let uses = states.by_ref().take(some.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
         if state.is_none() && programs::check(family).is_err() {
@@ -71,7 +72,7 @@ pub(crate) fn compare(
         }
 
         let tables = &mut Tables::Netlink { nft, family };
-        let forward = Forward::with_policy(tables, state.is_some_and(|state| state.drops))?;
+        let forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
         let found = find_differences(tables, &forward, &some, uses)?.into_iter();
         differences.extend(found.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }
@@ -79,14 +80,14 @@ pub(crate) fn compare(
 }
 
 /// One sentence for each object that the legacy variant lacks, if it may drop forwarded packets.
-pub(crate) fn compare_legacy(accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
+pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for (family, some) in by_family(accepts) {
+    for (family, some) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
                 let uses =
                     some.iter().map(|accept| tables.count_uses(FILTER, &accept.chain)).collect::<Result<_, _>>()?;
-                let forward = Forward::read(tables)?;
+                let forward = Forward::read(tables, family)?;
                 let found = find_differences(tables, &forward, &some, uses)?.into_iter();
                 differences.extend(found.map(|difference| format!("legacy iptables: {difference}")));
             }
@@ -104,6 +105,12 @@ fn find_differences(
     uses: Vec<usize>,
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
+    if is_forbidden(accepts[0].family())? {
+        if !delete_chains(tables, accepts)?.is_empty() {
+            differences.push(format!("it accepts {}, although it is in forbiddenTables", accepts[0].subnet));
+        }
+        return Ok(differences);
+    }
     if accepts.iter().any(|accept| accept.is_first) && forward.position(CNI_FORWARD).is_none() {
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
@@ -131,7 +138,8 @@ pub(crate) fn create(
     if compare(nft, accepts, answers)?.is_empty() {
         return Ok(Vec::new());
     }
-    plan(nft, accepts, &|tables, some| create_missing(tables, some, admin))
+    let accepts = with_settings(nft, accepts)?;
+    plan(nft, &accepts, &|tables, some| create_missing(tables, some, admin))
 }
 
 /// The steps in the nf_tables variant for the changes of both families.
@@ -148,16 +156,22 @@ type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<
 
 /// Creates missing rules in the legacy variant if it may drop forwarded packets. If it is the host's `iptables`, the
 /// first endpoint of a subnet (`is_first`) creates them in any case.
-pub(crate) fn create_in_legacy(accepts: &[ForwardAccept], admin: &str, is_first: bool) -> Result<(), KernelError> {
+pub(crate) fn create_in_legacy(
+    nft: &mut Nft,
+    accepts: &[ForwardAccept],
+    admin: &str,
+    is_first: bool,
+) -> Result<(), KernelError> {
     by_family(accepts).try_for_each(|(family, some)| {
         let program = Program { variant: Variant::Legacy, family };
         let always = is_first && Program::default(family) == program;
         if !always && !has_legacy_table(family, FILTER) {
             return Ok(());
         }
+        let some = with_settings(nft, &Vec::from_iter(some.into_iter().cloned()))?;
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
             let is_needed = always || tables.may_drop(FILTER, FORWARD);
-            if is_needed { create_missing(tables, &some, admin) } else { Ok(Vec::new()) }
+            if is_needed { create_missing(tables, &Vec::from_iter(&some), admin) } else { Ok(Vec::new()) }
         })
     })
 }
@@ -167,6 +181,9 @@ fn create_missing(
     accepts: &[&ForwardAccept],
     admin: &str,
 ) -> Result<Vec<Change>, KernelError> {
+    if is_forbidden(accepts[0].family())? {
+        return delete_chains(tables, accepts);
+    }
     let has_first = accepts.iter().any(|accept| accept.is_first);
     correct(tables, accepts, if has_first { entry_rules(admin).into() } else { Vec::new() })
 }
@@ -177,7 +194,7 @@ fn correct(
     accepts: &[&ForwardAccept],
     mut entry: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
-    let mut changes = Forward::read(tables)?.correct(tables, accepts)?.changes;
+    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, accepts)?.changes;
     entry.extend(accepts.iter().filter(|accept| accept.is_first).flat_map(|accept| rules(accept)));
     let missing = tables.missing(entry)?;
     changes.extend(tables.create(missing)?);

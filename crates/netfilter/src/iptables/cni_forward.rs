@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
@@ -12,7 +13,7 @@ use crate::forward_accept::{
     ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept, InboundConnections,
 };
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::inbound::{self, Correction, Forward, INBOUND};
+use crate::iptables::inbound::{self, Correction, Forward};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
 use crate::iptables::rule::{Match, Rule, Target, comment, quote};
@@ -78,7 +79,7 @@ pub(crate) fn upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Chang
 
     let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
     let accepts = Vec::from_iter(addresses.into_iter().map(published));
-    let mut changes = Forward::read(tables)?.correct(tables, &Vec::from_iter(&accepts))?.changes;
+    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, &Vec::from_iter(&accepts))?.changes;
     changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));
     Ok(changes)
 }
@@ -128,16 +129,12 @@ impl Attachment<'_> {
 
     /// Compares the rules for new connections. Those of earlier versions are searched only if it `may_be_outdated`.
     fn correct_inbound(&self, tables: &mut Tables<'_>, may_be_outdated: bool) -> Result<Correction, KernelError> {
-        let accepts = Vec::from_iter(self.addresses().map(published));
-        let accepts = Vec::from_iter(&accepts);
-        let mut correction = if self.forwarding.accepts_published {
-            Forward::read(tables)?.correct(tables, &accepts)?
-        } else {
-            // They may come from a saved file.
-            let changes = inbound::delete(tables, &accepts)?;
-            let difference = (!changes.is_empty()).then(|| format!("chain {INBOUND} accepts the published ports"));
-            Correction { differences: Vec::from_iter(difference), changes }
-        };
+        let mut accepts_published = self.forwarding.accepts_published.or(FirewallSettings::read()?.accepts_published);
+        if inbound::is_forbidden(self.family)? {
+            accepts_published = Some(false);
+        }
+        let accepts = Vec::from_iter(self.addresses().map(|net| ForwardAccept { accepts_published, ..published(net) }));
+        let mut correction = Forward::read(tables, self.family)?.correct(tables, &Vec::from_iter(&accepts))?;
         let outdated = if may_be_outdated { outdated_rules(tables)? } else { Vec::new() };
         for (address, rule) in outdated.into_iter().filter(|(address, _)| self.addresses().any(|own| own == *address)) {
             correction.differences.push(format!("chain {CNI_FORWARD} accepts {address} before the rules of the host"));

@@ -70,39 +70,6 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     })
 }
 
-/// The offset of the flags in `multiport` that say which ports begin a range.
-const RANGE_FLAGS: usize = 32;
-
-/// Ranges of destination ports. A single port takes one of the 15 places, a range two.
-fn multiport(ranges: impl Iterator<Item = (u16, u16)>) -> Option<Extension> {
-    let (mut ports, mut flags) = (Vec::new(), Vec::new());
-    for (first, last) in ranges {
-        ports.extend(first.to_ne_bytes());
-        if first != last {
-            ports.extend(last.to_ne_bytes());
-            flags.push(1);
-        }
-        flags.push(0);
-    }
-    let count = u8::try_from(flags.len()).ok().filter(|count| (1..=15).contains(count))?;
-    // `XT_MULTIPORT_DESTINATION`.
-    Some(Extension::new("multiport", 1, 48, &[(0, &[1, count]), (2, &ports), (RANGE_FLAGS, &flags)]))
-}
-
-fn parse_multiport(data: &[u8]) -> Option<Match> {
-    let (mut ranges, mut index) = (Vec::new(), 0);
-    while index < usize::from(*data.get(1)?) {
-        let last = index + usize::from(*data.get(RANGE_FLAGS + index)?);
-        ranges.push((u16_at(data, 2 + 2 * index)?, u16_at(data, 2 + 2 * last)?));
-        index = last + 1;
-    }
-    Some(if ranges.iter().all(|(first, last)| first == last) {
-        Match::DestinationPorts(ranges.into_iter().map(|(port, _)| port).collect())
-    } else {
-        Match::DestinationPortRanges(ranges)
-    })
-}
-
 /// `XT_CONNTRACK_STATE` with some states.
 fn connection_state(states: u16) -> Extension {
     Extension::new("conntrack", 3, 168, &[(146, &1u16.to_ne_bytes()), (150, &states.to_ne_bytes())])
@@ -121,8 +88,12 @@ impl Match {
                 Extension::new("comment", 0, 256, &[(0, text.as_bytes().get(..255).unwrap_or(text.as_bytes()))])
             }
             Self::DestinationPort(port) => destination_port(protocol?, *port)?,
-            Self::DestinationPorts(ports) => multiport(ports.iter().map(|port| (*port, *port)))?,
-            Self::DestinationPortRanges(ranges) => multiport(ranges.iter().copied())?,
+            Self::DestinationPorts(ports) => {
+                let count = u8::try_from(ports.len()).ok().filter(|count| (1..=15).contains(count))?;
+                let ports: Vec<u8> = ports.iter().flat_map(|port| port.to_ne_bytes()).collect();
+                // `XT_MULTIPORT_DESTINATION`.
+                Extension::new("multiport", 1, 48, &[(0, &[1, count]), (2, &ports)])
+            }
             Self::Mark(value, mask) => {
                 Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &mask.to_ne_bytes())])
             }
@@ -148,7 +119,10 @@ impl Match {
                 }
                 b"tcp" | b"udp" => Self::DestinationPort(u16_at(data, 4)?),
                 b"sctp" => Self::DestinationPort(u16_at(data, 0)?),
-                b"multiport" => parse_multiport(data)?,
+                b"multiport" => {
+                    let ports = (0..usize::from(*data.get(1)?)).map(|index| u16_at(data, 2 + 2 * index));
+                    Self::DestinationPorts(ports.collect::<Option<_>>()?)
+                }
                 b"mark" => Self::Mark(u32_at(data, 0)?, u32_at(data, 4)?),
                 b"addrtype" => Self::LocalDestination,
                 b"iprange" => {

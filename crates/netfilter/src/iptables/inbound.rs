@@ -7,15 +7,20 @@
 //! -A CNM-INBOUND -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-IN-5b1f0c2a7d9e4c36
 //! -A CNM-IN-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate DNAT -j ACCEPT
 //! ```
+//!
+//! To close the published ports of a subnet, its chain is flushed.
 
-use model::KernelError;
+use firewall_settings::FirewallSettings;
+use ipnet::IpNet;
+use model::{Family, KernelError};
 
 use crate::chain_default::{ChainDefault, Effect};
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections};
+use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN};
 use crate::iptables::change::{Change, ListedRule};
+use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
-use crate::iptables::tables::{FILTER, Place, RequiredRule, Tables};
-use crate::iptables::ufw;
+use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
+use crate::nftables::upgrade::is_settings_upgrade_pending;
 
 /// The chain that jumps to those of the subnets.
 pub(super) const INBOUND: &str = "CNM-INBOUND";
@@ -34,13 +39,17 @@ pub(super) struct Correction {
 }
 
 impl Forward {
-    pub(crate) fn read(tables: &mut Tables<'_>) -> Result<Self, KernelError> {
+    pub(crate) fn read(tables: &mut Tables<'_>, family: Family) -> Result<Self, KernelError> {
         let has_policy_drop = tables.has_policy_drop(FILTER, FORWARD)?;
-        Self::with_policy(tables, has_policy_drop)
+        Self::with_policy(tables, family, has_policy_drop)
     }
 
     /// Like [`Forward::read`], for a caller that knows the policy.
-    pub(super) fn with_policy(tables: &mut Tables<'_>, has_policy_drop: bool) -> Result<Self, KernelError> {
+    pub(super) fn with_policy(
+        tables: &mut Tables<'_>,
+        family: Family,
+        has_policy_drop: bool,
+    ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
             // It may be long.
@@ -49,7 +58,8 @@ impl Forward {
         };
         let rules = tables.rules(FILTER, FORWARD, &|_| true)?;
         let mut list = |chain: &str| Ok(tables.rules(FILTER, chain, &|_| true)?.iter().map(effect).collect());
-        let default = ChainDefault::find(has_policy_drop, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
+        let default =
+            ChainDefault::find(family, has_policy_drop, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
         Ok(Self { rules, default })
     }
 
@@ -64,22 +74,39 @@ impl Forward {
         tables: &mut Tables<'_>,
         accepts: &[&ForwardAccept],
     ) -> Result<Correction, KernelError> {
-        let Correction { mut differences, mut changes } = Correction::default();
-        let accepts = Vec::from_iter(accepts.iter().filter(|accept| accept.has_inbound() && self.default.refuses));
+        let mut correction = Correction::default();
+        if !self.default.refuses && self.position(INBOUND).is_none() {
+            return Ok(correction);
+        }
+
         let mut new = Vec::new();
-        for accept in &accepts {
-            let (chain, rules) = (chain_of(accept), self.required_rules(tables, accept)?);
-            let (existing, uses) = (tables.rules(FILTER, &chain, &|_| true)?, tables.count_uses(FILTER, &chain)?);
-            let has_rules = existing.iter().map(|listed| &listed.rule).eq(&rules);
-            let has_jump = uses > existing.len();
+        let mut needs_jump = false;
+        for accept in accepts {
+            let chain = chain_of(accept);
+            let existing = tables.rules(FILTER, &chain, &|_| true)?;
+            let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
+            if !opens_ports(tables, accept, &existing)? {
+                if !existing.is_empty() {
+                    correction.differences.push(format!("{subject} must leave them to the host's firewall"));
+                    correction.changes.push(Change::Flush(FILTER, chain));
+                }
+                continue;
+            }
+            if !self.default.refuses {
+                continue;
+            }
+
+            needs_jump = true;
+            let rules = required_rules(accept);
+            // Keep the rules with RETURN that 0.3.0 has written for ufw's allow-lists: without them, ports would open.
+            let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
+            let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
+            let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
-                differences.push(format!(
-                    "chain {chain}, which accepts connections to {}, is missing or differs",
-                    accept.subnet
-                ));
+                correction.differences.push(format!("{subject} is missing or differs"));
             }
             if !has_rules {
-                changes.extend((uses > 0).then(|| Change::Flush(FILTER, chain.clone())));
+                correction.changes.extend(existing.into_iter().map(|listed| Change::Delete(FILTER, listed)));
                 let append = |rule| RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule };
                 new.extend(rules.into_iter().map(append));
             }
@@ -89,50 +116,57 @@ impl Forward {
         }
 
         let problem = match self.position(INBOUND) {
-            Some(index) if self.default.is_overriding(index) => Some("comes before rules that must decide first"),
-            None if !accepts.is_empty() => Some("is missing"),
-            _ => None,
+            Some(index) => self.default.find_misplacement(index),
+            None => needs_jump.then_some("missing"),
         };
         if let Some(problem) = problem {
-            differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} {problem}"));
+            correction.differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} is {problem}"));
             let jump = format!("{} -j {INBOUND}", comment("cnm connections to containers"));
             let jump =
                 RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) };
             new.extend(self.default.refuses.then_some(jump));
         }
-        changes.extend(tables.create(new)?);
+        correction.changes.extend(tables.create(new)?);
         let old_jumps = self.rules.iter().filter(|listed| problem.is_some() && listed.rule.jump() == Some(INBOUND));
-        changes.extend(old_jumps.map(|jump| Change::Delete(FILTER, jump.clone())));
-        Ok(Correction { differences, changes })
+        correction.changes.extend(old_jumps.map(|jump| Change::Delete(FILTER, jump.clone())));
+        Ok(correction)
     }
 
-    /// The rules of a subnet's chain.
-    fn required_rules(&self, tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, KernelError> {
-        let has_ufw = self.rules.iter().any(|listed| ufw::is_entry(&listed.rule));
-        let mut rules = if accept.is_first { Vec::new() } else { outbound_rules(accept).into() };
-        if has_ufw {
-            rules.extend(ufw::exceptions(tables, accept)?);
-        }
-        let redirected = (accept.inbound == InboundConnections::Redirected).then_some(Match::Redirected);
-        rules.push(accept_rule(accept, redirected));
-        Ok(rules)
-    }
-
-    /// The rules for new connections to each subnet. Empty if no packet gets to them.
-    pub(crate) fn inbound_rules(&self, tables: &mut Tables<'_>) -> Result<Vec<Vec<Rule>>, KernelError> {
-        let mut chains = Vec::new();
-        if self.position(INBOUND).is_some() && !self.default.is_unreachable {
+    /// The subnets whose new connections cnm accepts before the default.
+    pub(crate) fn opened_subnets(&self, tables: &mut Tables<'_>) -> Result<Vec<IpNet>, KernelError> {
+        let mut subnets = Vec::new();
+        if self.position(INBOUND).is_some_and(|index| index < self.default.start) {
             for chain in tables.rules(FILTER, INBOUND, &|_| true)?.iter().filter_map(|listed| listed.rule.jump()) {
-                chains.push(
-                    tables
-                        .rules(FILTER, chain, &|rule| !is_outbound(rule))?
-                        .into_iter()
-                        .map(|listed| listed.rule)
-                        .collect(),
-                );
+                let last = tables.rules(FILTER, chain, &|_| true)?.pop();
+                subnets.extend(last.and_then(|listed| listed.rule.destination).map(|subnet| subnet.value));
             }
         }
-        Ok(chains)
+        Ok(subnets)
+    }
+}
+
+/// Whether the host's settings forbid rules in the table `filter` of iptables.
+pub(super) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
+    Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
+}
+
+/// Whether ufw is active in this variant of iptables. With `IPV6=no`, it sets the policy of IPv6 but has no chain there.
+pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
+    let has_chain = |tables: &mut Tables<'_>| tables.has_chain(FILTER, UFW_CHAIN);
+    match tables {
+        Tables::Netlink { nft, .. } => has_chain(&mut Tables::Netlink { nft, family: Family::V4 }),
+        Tables::Saved { .. } if family.is_v6() => Iptables::default(Family::V4, None).read(&[FILTER], has_chain),
+        Tables::Saved { .. } => has_chain(tables),
+    }
+}
+
+/// Whether cnm accepts the new connections to a subnet, whose chain has the `existing` rules.
+fn opens_ports(tables: &mut Tables<'_>, accept: &ForwardAccept, existing: &[ListedRule]) -> Result<bool, KernelError> {
+    match accept.accepts_published {
+        Some(setting) => Ok(setting),
+        // What 0.3.0 has opened stays open until `cnm upgrade` has chosen the host's setting.
+        None if is_ufw_active(tables, accept.family())? => Ok(!existing.is_empty() && is_settings_upgrade_pending()),
+        None => Ok(true),
     }
 }
 
@@ -147,15 +181,15 @@ pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
     }
 }
 
-/// The rules for the connections that a subnet opens, if they are not accepted first.
-fn outbound_rules(accept: &ForwardAccept) -> [Rule; 2] {
+/// The rules of a subnet's chain. It also accepts the connections that the subnet opens, unless they are accepted first.
+fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
+    let inbound = accept_rule(accept, (accept.inbound == InboundConnections::Redirected).then_some(Match::Redirected));
+    if accept.is_first {
+        return vec![inbound];
+    }
     let source = Some(Condition { not: false, value: accept.subnet });
-    [Rule { source, target: Some(Target::Accept), ..Rule::default() }, accept_rule(accept, Some(Match::Established))]
-}
-
-/// Whether a rule is one of [`outbound_rules`].
-fn is_outbound(rule: &Rule) -> bool {
-    rule.target == Some(Target::Accept) && (rule.destination.is_none() || rule.matches == [Match::Established])
+    let outbound = Rule { source, target: Some(Target::Accept), ..Rule::default() };
+    vec![outbound, accept_rule(accept, Some(Match::Established)), inbound]
 }
 
 fn chain_of(accept: &ForwardAccept) -> String {

@@ -14,5 +14,4 @@ mod nf_tables_variant;
 pub(crate) mod programs;
 pub(crate) mod rule;
 pub(crate) mod tables;
-pub(crate) mod ufw;
 pub(crate) mod unused;

@@ -31,7 +31,7 @@ pub(crate) const VERSION: &str = "layout-4";
 /// would replace the tables otherwise.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment of both tables.
-pub(super) const COMMENT: &str = "container networks; made by cnm";
+pub(super) const COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
 /// The steps that create one of our tables and the chains with its versions.
 pub(super) fn create_version(table: Table) -> impl Iterator<Item = Step> {

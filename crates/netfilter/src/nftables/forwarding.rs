@@ -1,13 +1,14 @@
 //! Forwarded packets ([`Intent::Forward`](model::Intent)): ingress policies, and who needs which accept rules.
 
+use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
-use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag};
+use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
 
 use crate::firewalld::Member;
 use crate::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, marks, set};
 use crate::nftables::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
-use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Verdict};
+use crate::wire::{DataType, Element, Hook, Key, Nft, Question, Rule, Selector, Set, Verdict};
 
 /// Bridge with an ingress policy -> its chain, for packets from the bridge.
 pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
@@ -66,11 +67,12 @@ pub(super) static ACCEPT: ChainKind = ChainKind {
 pub(super) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
 /// An empty chain like [`ACCEPT`], for an attachment with the backend iptables. The rules in iptables belong to the
 /// attachment.
-pub(super) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
+pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
-/// The argument of a chain whose [`ForwardAccept`] accepts no new connections to the subnet.
+/// The arguments of a chain that record `acceptPublishedPorts` of its network: `false` and `true`.
 const OUTBOUND: &str = "outbound";
+const PUBLISHED: &str = "published";
 /// The argument of a chain whose [`ForwardAccept`] overrides no explicit rule.
 const LAST: &str = "last";
 
@@ -83,21 +85,54 @@ pub(super) fn routed_chain(subnet: IpNet) -> SharedChain {
 pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let subnet = chain.subnet.filter(|_| chain.kind.scope == Scope::AnySubnet)?;
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
-    let inbound = if chain.kind.prefix == ACCEPT_ALL.prefix {
-        InboundConnections::All
-    } else if chain.arguments == [OUTBOUND] {
-        InboundConnections::None
-    } else {
-        InboundConnections::Redirected
-    };
+    let inbound =
+        if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
     Some(ForwardAccept {
+        accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND),
         is_first: chain.arguments != [LAST],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
     })
 }
 
+/// Completes accept rules that do not say `acceptPublishedPorts` with the value of their network, or else of the host.
+/// A driver does not get the key of the plugin `firewall`, so it finds the network's value in that plugin's record.
+pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
+    let mut accepts = accepts.to_vec();
+    for accept in accepts.iter_mut().filter(|accept| accept.accepts_published.is_none()) {
+        let of_network = recorded_settings(nft, accept)?.into_iter().min();
+        accept.accepts_published = of_network.or(FirewallSettings::read()?.accepts_published);
+    }
+    Ok(accepts)
+}
+
+/// The values of `acceptPublishedPorts` that the plugin `firewall` has recorded for the network of some accept rules.
+pub(crate) fn recorded_settings(nft: &mut Nft, accept: &ForwardAccept) -> Result<Vec<bool>, KernelError> {
+    let mut records = Vec::new();
+    if accept.subnet == ingress_addresses(accept.family()) {
+        // Ingress addresses are not in the network's subnet, which the names of its records contain.
+        records = records_of(nft, accept.device.as_deref())?;
+    } else {
+        for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
+            let chain = SharedChain::of_subnet(kind, accept.device.as_deref().unwrap_or_default(), accept.subnet);
+            records.extend([OUTBOUND, PUBLISHED].map(|argument| chain.clone().with_arguments([argument.to_owned()])));
+        }
+        let names = Vec::from_iter(records.iter().map(SharedChain::name));
+        let questions = Vec::from_iter(names.iter().map(|name| Question::Chain(INET, name)));
+        let mut answers = nft.ask(&questions)?.answers.into_iter();
+        records.retain(|_| answers.next().is_some_and(|answer| answer.exists()));
+    }
+    Ok(accepts(&records).iter().filter_map(|record| record.accepts_published).collect())
+}
+
+/// The existing chains that record accept rules for an interface.
+pub(crate) fn records_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
+    let chains = nft.chains(Some(INET))?;
+    let records = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
+    Ok(records.filter(|record| record.device == device.unwrap_or_default()).collect())
+}
+
 /// The accept rules that some chains record.
-pub(super) fn accepts(chains: &[SharedChain]) -> Vec<ForwardAccept> {
+pub(crate) fn accepts(chains: &[SharedChain]) -> Vec<ForwardAccept> {
     chains.iter().filter_map(accept_of).collect()
 }
 
@@ -119,8 +154,9 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
 
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
+    let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED } else { OUTBOUND });
     SharedChain::of_subnet(kind, forwarding.device.as_deref().unwrap_or_default(), subnet)
-        .with_arguments((!forwarding.accepts_published).then(|| OUTBOUND.to_owned()))
+        .with_arguments(argument.map(str::to_owned))
 }
 
 /// The chains that an attachment needs.

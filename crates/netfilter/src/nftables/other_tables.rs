@@ -1,11 +1,13 @@
 //! Accept rules in the chains of other nftables that drop forwarded packets. Those in the chains of iptables are in
 //! `iptables::accept`.
 
+use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
 
 use crate::chain_default::{ChainDefault, Effect};
 use crate::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
 use crate::nftables::definition::INET;
+use crate::nftables::forwarding::with_settings;
 use crate::wire::{Hook, ListedChain, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
 
 /// The table of firewalld.
@@ -37,16 +39,22 @@ impl ForwardChain {
         Ok(forwarding.collect())
     }
 
-    /// Lists its rules, and finds its default.
-    pub(crate) fn read(&self, nft: &mut Nft) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
-        read_chain(nft, self.table, &self.name, self.has_policy_drop)
+    /// Lists its rules, and finds its default for the packets of a family.
+    pub(crate) fn read(&self, nft: &mut Nft, family: Family) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
+        read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
     }
 
-    /// Whether its table also refuses the host's own packets unless a rule accepts them, like the kill switch of a VPN.
-    /// Such a table is meant to hold for containers, too. Never true for the chains of iptables and firewalld.
-    pub(crate) fn confines_host(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        for chain in self.outputs.iter().filter(|_| self.takes_rules()) {
-            if chain.state.drops || read_chain(nft, self.table, &chain.name, false)?.1.refuses {
+    /// Whether cnm adds no rules to its table. The host's settings say it. If they do not, it is true for a table that
+    /// also refuses the host's own packets by default, like the kill switch of a VPN. Never true for iptables.
+    pub(crate) fn is_untouched(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
+        if !self.takes_rules() {
+            return Ok(false);
+        }
+        if let Some(is_allowed) = FirewallSettings::read()?.allows_rules_in(&self.table) {
+            return Ok(!is_allowed);
+        }
+        for chain in &self.outputs {
+            if read_chain(nft, self.table, &chain.name, family, chain.state.drops)?.1.refuses {
                 return Ok(true);
             }
         }
@@ -75,115 +83,82 @@ fn read_chain(
     nft: &mut Nft,
     table: Table,
     name: &str,
+    family: Family,
     has_policy_drop: bool,
 ) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
     let effects = |rules: &[ListedRule]| -> Vec<Effect> { rules.iter().map(|rule| rule.effect.clone()).collect() };
     let rules = nft.rules(table, name)?;
     let mut list = |chain: &str| Ok(effects(&nft.rules(table, chain)?));
-    let default = ChainDefault::find(has_policy_drop, &effects(&rules), &mut list)?;
+    let default = ChainDefault::find(family, has_policy_drop, &effects(&rules), &mut list)?;
     Ok((rules, default))
 }
 
-/// How the accept rules of a subnet in a chain differ from those that it should have.
-#[derive(Clone, Copy)]
-enum Difference {
-    Missing,
-    /// They come before an explicit rule.
-    Overriding,
-    /// They exist in a table that [confines the host](ForwardChain::confines_host).
-    Forbidden,
-}
+/// The number of a subnet's accept rules in a chain, if its published ports are closed.
+pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// The accept rules of one subnet in one chain.
-struct Accepted<'a> {
-    accept: &'a ForwardAccept,
-    chain: &'a ForwardChain,
-    /// The rules that exist.
-    rules: Vec<&'a ListedRule>,
-    difference: Option<Difference>,
-    /// Whether the chain needs the rules.
-    is_needed: bool,
-    /// The handle of the last rule before the chain's default.
-    previous: Option<u64>,
-}
-
-/// Calls `each` for the chains that see packets of the subnets. This lists all chains, so only the first and the last
-/// endpoint of a subnet do it.
-fn for_each_chain(
-    nft: &mut Nft,
-    accepts: &[ForwardAccept],
-    each: &mut dyn FnMut(Accepted<'_>),
-) -> Result<(), KernelError> {
+/// Returns one sentence for each chain whose accept rules differ, and the steps that correct them. This lists all
+/// chains, so only the first ADD in a subnet does it.
+fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
-        return Ok(());
+        return Ok(Default::default());
     }
+    let mut differences = Vec::new();
+    let mut additions = Vec::new();
+    let mut deletions = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
-        let ((all, default), confines_host) = (chain.read(nft)?, chain.confines_host(nft)?);
-        let previous = all[..default.start].last().map(|rule| rule.handle);
-        for accept in accepts.iter().filter(|accept| chain.sees(accept.family())) {
-            let is_own = |rule: &ListedRule| rule.comment == accept.comment;
-            let existing: Vec<_> = all.iter().filter(|rule| is_own(rule)).collect();
-            let difference = if confines_host {
-                (!existing.is_empty()).then_some(Difference::Forbidden)
-            } else if all.iter().position(is_own).is_some_and(|index| default.is_overriding(index)) {
-                Some(Difference::Overriding)
+        let ForwardChain { table, name, .. } = chain;
+        for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.sees(accept.family())) {
+            let (all, default) = chain.read(nft, accept.family())?;
+            let is_untouched = chain.is_untouched(nft, accept.family())?;
+            let wanted = if is_untouched { Vec::new() } else { rules(accept, table.family) };
+            let existing = Vec::from_iter((0..all.len()).filter(|index| all[*index].comment == accept.comment));
+
+            let subnet = accept.subnet;
+            let difference = if is_untouched && !existing.is_empty() {
+                format!("accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables")
+            } else if existing.len() > wanted.len() {
+                format!("accepts connections to {subnet} that only its own rules may accept")
+            } else if let Some(place) = existing.iter().find_map(|index| default.find_misplacement(*index)) {
+                format!("accepts {subnet} {place}")
+            } else if default.refuses && existing.len() < wanted.len() {
+                format!("drops {subnet}: the rules that accept it are missing")
             } else {
-                let is_incomplete = existing.len() < rules(accept, chain.table.family).len();
-                (default.refuses && is_incomplete).then_some(Difference::Missing)
+                continue;
             };
-            let is_needed = default.refuses && !confines_host;
-            each(Accepted { accept, chain, rules: existing, difference, is_needed, previous });
+
+            differences.push(format!("chain {name} of {table} {difference}"));
+            deletions.extend(existing.iter().map(|index| Step::DeleteRule(*table, name.clone(), all[*index].handle)));
+            if default.refuses {
+                additions.extend(wanted.into_iter().rev().map(|rule| match all[..default.start].last() {
+                    Some(previous) => Step::AddRuleAfter(*table, name.clone(), previous.handle, rule),
+                    None => Step::InsertRule(*table, name.clone(), rule),
+                }));
+            }
         }
     }
-    Ok(())
+    // The rule after which others are added may be one that is deleted.
+    Ok((differences, [additions, deletions].concat()))
 }
 
-/// The steps that create missing accept rules, move them behind explicit rules, and delete forbidden ones.
+/// The steps that create missing accept rules, move them to the default of their chain, and delete forbidden ones.
 pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let (mut additions, mut deletions) = (Vec::new(), Vec::new());
-    for_each_chain(nft, accepts, &mut |accepted| {
-        let Accepted { accept, chain: ForwardChain { table, name, .. }, is_needed, previous, .. } = accepted;
-        if accepted.difference.is_none() {
-            return;
-        }
-        deletions.extend(accepted.delete());
-        let new = rules(accept, table.family).into_iter().rev().filter(|_| is_needed);
-        additions.extend(new.map(|rule| match previous {
-            Some(handle) => Step::AddRuleAfter(*table, name.clone(), handle, rule),
-            None => Step::InsertRule(*table, name.clone(), rule),
-        }));
-    })?;
-    // The rule after which others are added may be one that is deleted.
-    Ok([additions, deletions].concat())
+    plan(nft, accepts).map(|(_, steps)| steps)
 }
 
 /// One sentence for each chain whose accept rules differ.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
-    let mut differences = Vec::new();
-    for_each_chain(nft, accepts, &mut |Accepted { accept, chain, difference, .. }| {
-        let (subnet, chain) = (accept.subnet, format!("chain {} of {}", chain.name, chain.table));
-        differences.extend(difference.map(|difference| match difference {
-            Difference::Missing => format!("{chain} drops {subnet}: the rules that accept it are missing"),
-            Difference::Overriding => format!("{chain} accepts {subnet} before its own rules have decided"),
-            Difference::Forbidden => {
-                format!("{chain} accepts {subnet}, although the table blocks the host's own packets")
-            }
-        }));
-    })?;
-    Ok(differences)
+    plan(nft, accepts).map(|(differences, _)| differences)
 }
 
-/// The steps that delete the accept rules.
+/// The steps that delete the accept rules. It does not read the host's settings, which may be invalid.
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for_each_chain(nft, accepts, &mut |accepted| steps.extend(accepted.delete()))?;
-    Ok(steps)
-}
-
-impl Accepted<'_> {
-    fn delete(&self) -> impl Iterator<Item = Step> {
-        self.rules.iter().map(|rule| Step::DeleteRule(self.chain.table, rule.chain.clone(), rule.handle))
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
+        let mut rules = nft.rules(chain.table, &chain.name)?;
+        rules.retain(|rule| accepts.iter().any(|accept| accept.comment == rule.comment));
+        steps.extend(rules.into_iter().map(|rule| Step::DeleteRule(chain.table, rule.chain, rule.handle)));
     }
+    Ok(steps)
 }
 
 /// The rules from the subnet, to it, and redirected to it. A connection is only redirected to an endpoint if one of its
@@ -200,8 +175,11 @@ fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     }
 
     let to = to.address(Selector::daddr(family), accept.subnet, true);
-    let requested = if accept.inbound == InboundConnections::All { to.clone() } else { to.clone().established() };
-    let mut rules = vec![from.address(Selector::saddr(family), accept.subnet, true), requested];
-    rules.extend(accept.has_inbound().then(|| to.redirected()));
+    let from = from.address(Selector::saddr(family), accept.subnet, true);
+    let rules = match (accept.accepts_published, accept.inbound) {
+        (Some(false), _) => vec![from, to.established()],
+        (_, InboundConnections::Redirected) => vec![from, to.clone().established(), to.redirected()],
+        (_, InboundConnections::All) => vec![from, to.clone(), to.redirected()],
+    };
     rules.into_iter().map(|rule| rule.verdict(Verdict::Accept).comment(&accept.comment)).collect()
 }

@@ -12,7 +12,7 @@ use crate::forward_accept::InboundConnections;
 use crate::nftables::definition::{Scope, SharedChain, USERS};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required};
 use crate::nftables::vxlan::OVERLAYS;
-use crate::nftables::{forwarding, gateway_mode, masquerade};
+use crate::nftables::{forwarding, masquerade};
 use crate::wire::{Element, Nft};
 
 /// The users of shared chains, overlays and checks of MAC addresses.
@@ -38,35 +38,34 @@ pub(crate) fn is_loaded(user: &Element) -> bool {
     user.set.name == USERS.name && !user.has_writer_mark
 }
 
-/// The [loaded](is_loaded) users of the owner's network whose chains contradict the intents of its plugin: the network
-/// had other options or another subnet when the file was saved.
+/// The users of the owner and its network whose chains contradict the intents of its plugin. The network had other
+/// options or another subnet when they were [saved to a file](is_loaded), or `acceptPublishedPorts` has changed.
 pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
-    let tag = OwnerTag::shared(&owner.network);
-    let of_network = all.iter().filter(|user| OwnerTag::read(&user.comment).as_ref() == Some(&tag));
-    let chains = Vec::from_iter(of_network.filter_map(|user| Some((user, chain_of(user)?))));
-    let has_gateway_mode = chains.iter().any(|(_, chain)| ptr::eq(chain.kind.base, &gateway_mode::BASE));
-
+    let tags = [OwnerTag::shared(&owner.network), owner.tag()];
     let required = Required::of(owner, intents).elements;
-    let surplus = chains.iter().filter(|(user, _)| is_loaded(user) && !required.iter().any(|one| one.is_at(user)));
-    let contradicting =
-        surplus.filter(|(_, chain)| intents.iter().any(|intent| contradicts(chain, intent, has_gateway_mode)));
-    contradicting.map(|(user, _)| (*user).clone()).collect()
+    let mut users = Vec::from_iter(
+        all.iter().filter(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tags.contains(&tag))).cloned(),
+    );
+    users.retain(|user| !required.iter().any(|one| one.is_at(user)));
+    users.retain(|user| intents.iter().any(|intent| contradicts(user, intent)));
+    users
 }
 
-/// Whether the plugin with this intent decides about a chain that it does not require. The network's other plugins have
-/// chains, too, and so have its other subnets.
-fn contradicts(chain: &SharedChain, intent: &Intent, has_gateway_mode: bool) -> bool {
+/// Whether the plugin with this intent decides about a user's chain, which it does not require. The network's other
+/// plugins have chains, too, and so have its other subnets.
+fn contradicts(user: &Element, intent: &Intent) -> bool {
+    let Some(chain) = &chain_of(user) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
     let is_policy = ptr::eq(chain.kind.base, &forwarding::POLICY_BASE);
     let is_driver_option = chain.kind.scope == Scope::Interface && !is_policy;
     let inbound = forwarding::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
-            let opens_ports =
-                inbound == Some(InboundConnections::Redirected) && forwarding.addresses.iter().any(overlaps);
-            forwarding.device.as_ref() == Some(&chain.device)
-                && (is_policy || (opens_ports && !forwarding.accepts_published && !has_gateway_mode))
+            let recorded = forwarding::accept_of(chain).and_then(|accept| accept.accepts_published);
+            let has_other_setting = recorded.is_some() && recorded != forwarding.accepts_published;
+            has_other_setting || (is_loaded(user) && is_policy && forwarding.device.as_ref() == Some(&chain.device))
         }
+        _ if !is_loaded(user) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
             let is_subnet_option = masquerade::is_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_driver_option || (is_subnet_option && overlaps(address)))

@@ -18,7 +18,7 @@ pub(crate) use notification::{Event, Notification};
 pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{
-    ChainState, ListedChain, ListedRule, be32, expressions, rule as read_rule, rule_handle, verdict,
+    ChainState, ListedChain, ListedRule, be32, expressions, may_accept_new, rule as read_rule, rule_handle, verdict,
 };
 pub(crate) use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule};
 pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, octets};

@@ -24,7 +24,10 @@ pub(crate) enum Answer {
     /// The object does not exist.
     Absent,
     /// With the handle, which is another one when the table was created again.
-    Table(u64),
+    Table {
+        handle: u64,
+        comment: String,
+    },
     Chain(ChainState),
     Element(Element),
 }
@@ -35,7 +38,7 @@ impl Answer {
     }
 
     pub(crate) const fn table(&self) -> Option<u64> {
-        if let Self::Table(handle) = self { Some(*handle) } else { None }
+        if let Self::Table { handle, .. } = self { Some(*handle) } else { None }
     }
 
     pub(crate) fn element(self) -> Option<Element> {
@@ -73,7 +76,9 @@ impl Question<'_> {
 
     pub(super) fn read(&self, message: &Message<'_>) -> Answer {
         match self {
-            Self::Table(_) => Answer::Table(read::table_handle(message)),
+            Self::Table(_) => {
+                Answer::Table { handle: read::table_handle(message), comment: read::table_comment(message) }
+            }
             Self::Chain(..) => Answer::Chain(read::chain_state(message)),
             Self::Element(element) => {
                 read::elements(element.set, message).into_iter().next().map_or(Answer::Absent, Answer::Element)

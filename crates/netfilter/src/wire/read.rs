@@ -6,7 +6,7 @@ use crate::chain_default::Effect;
 use crate::wire::attributes::*;
 use crate::wire::expression::Selector;
 use crate::wire::message::HEADER;
-use crate::wire::object::{Hook, Verdict, WRITER_MARK, find_user_data, read_comment};
+use crate::wire::object::{Hook, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
 use crate::wire::set::{Element, Set, SetType};
 
 /// A chain in a list of chains.
@@ -70,6 +70,11 @@ pub(super) fn table_handle(message: &Message<'_>) -> u64 {
     handle.map_or(0, u64::from_be_bytes)
 }
 
+/// The comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
+pub(super) fn table_comment(message: &Message<'_>) -> String {
+    message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()
+}
+
 /// `NFTA_GEN_ID`.
 pub(super) fn generation(message: &Message<'_>) -> u32 {
     message.attributes(HEADER).find(NFTA_GEN_ID).map_or(0, be32)
@@ -121,8 +126,9 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
 /// The effect of a rule that ends with `verdict`.
 fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     let (mut rejects, mut has_limit, mut has_other) = (false, false, false);
-    let hidden = count_hidden_expressions(rule);
-    for (name, data) in expressions(rule).skip(hidden) {
+    let partial_rejection = find_partial_rejection(rule);
+    // The hidden condition is a load and a comparison.
+    for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
         let is_of_iptables = matches!(name, b"match\0" | b"target\0");
         match if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name } {
             b"counter\0" | b"comment\0" | b"log\0" | b"LOG\0" | b"NFLOG\0" => {}
@@ -137,28 +143,54 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
         Some(Verdict::Accept) => Effect::Accept,
         None if !rejects && !has_other => Effect::Log,
         _ if has_limit || has_other => Effect::Other,
-        None if hidden > 0 => Effect::RejectSome,
-        None | Some(Verdict::Drop) => Effect::RefuseAll,
+        None | Some(Verdict::Drop) => partial_rejection.unwrap_or(Effect::RefuseAll),
         Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => Effect::Jump(chain.clone()),
         Some(Verdict::Return) => Effect::Other,
     }
 }
 
-/// How many expressions nft(8) has put before the rule that was written: `reject with icmp type …` in a table of the
+/// The effect of a rejection to which nft(8) has added a hidden condition: `reject with icmp type …` in a table of the
 /// family inet needs a comparison of the family, and `reject with tcp reset` one of the protocol.
-fn count_hidden_expressions(rule: Attributes<'_>) -> usize {
+fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
     /// `port-unreachable` of ICMP and ICMPv6. That is also the code of `meta nfproto ipv6 reject`, which is a ban.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
-    let Some((b"meta\0", meta)) = expressions(rule).next() else { return 0 };
-    let Some((b"reject\0", reject)) = expressions(rule).last() else { return 0 };
+    let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
+    let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
 
     let is_hidden = match meta.find(NFTA_META_KEY).map(|key| Selector::Meta(be32(key))) {
         Some(Selector::L4PROTO) => reject.find(NFTA_REJECT_TYPE).map(be32) == Some(TCP_RESET),
         Some(Selector::NFPROTO) => PLAIN_CODES.iter().all(|code| reject.find(NFTA_REJECT_ICMP_CODE) != Some(code)),
         _ => false,
     };
-    if is_hidden { 2 } else { 0 }
+    let (_, comparison) = expressions(rule).nth(1)?;
+    let is_ipv4 = data_value(comparison, NFTA_CMP_DATA) == Some(&[TableFamily::Ipv4.number()]);
+    is_hidden.then_some(if is_ipv4 { Effect::RejectIpv4 } else { Effect::RejectSome })
+}
+
+/// Whether a rule might let the first packet of a connection pass: it has a verdict other than drop, or looks one up,
+/// and has no condition like `ct state established,related`.
+pub(crate) fn may_accept_new(attributes: Attributes<'_>) -> bool {
+    const NEW_OR_UNTRACKED: u32 = 8 | 64;
+    const NFT_CMP_NEQ: u32 = 1;
+    let all = Vec::from_iter(expressions(attributes));
+    let excludes_new = all.windows(3).any(|condition| {
+        let [(b"ct\0", ct), (b"bitwise\0", bitwise), (b"cmp\0", cmp)] = *condition else { return false };
+        let states = data_value(bitwise, NFTA_BITWISE_MASK).and_then(<[u8]>::first_chunk);
+        ct.find(NFTA_CT_KEY).map(|key| Selector::Ct(be32(key))) == Some(Selector::CT_STATE)
+            && cmp.find(NFTA_CMP_OP).map(be32) == Some(NFT_CMP_NEQ)
+            && states.is_some_and(|states| u32::from_ne_bytes(*states) & NEW_OR_UNTRACKED == 0)
+    });
+    match all.last() {
+        Some((b"immediate\0", data)) => !excludes_new && verdict(*data) != Some(Verdict::Drop),
+        Some((b"lookup\0" | b"queue\0", _)) => !excludes_new,
+        _ => false,
+    }
+}
+
+/// The bytes in an attribute with `NFTA_DATA_VALUE`.
+fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
+    Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
 }
 
 /// The names and data of a rule's expressions.
@@ -204,9 +236,7 @@ pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element>
 }
 
 fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
-    let value = |kind| {
-        attributes.find(kind).and_then(|value| Attributes::inside(value).find(NFTA_DATA_VALUE)).map(<[u8]>::to_vec)
-    };
+    let value = |kind| data_value(attributes, kind).map(<[u8]>::to_vec);
     let user_data = attributes.find(NFTA_SET_ELEM_USERDATA).unwrap_or_default();
     Some(Element {
         set,

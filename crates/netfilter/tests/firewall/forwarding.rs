@@ -15,7 +15,7 @@ pub(crate) fn forward(last: u8, forwarding_backend: ForwardingBackend, ingress: 
         shared,
         ingress,
         forwarding_backend,
-        accepts_published: true,
+        accepts_published: None,
         admin_chain: "CNI-ADMIN".into(),
         zone: "trusted".into(),
     })

@@ -78,7 +78,7 @@ fn all_iptables_intents(last: u8) -> Vec<Intent> {
         shared: true,
         ingress: Ingress::Isolated,
         forwarding_backend: ForwardingBackend::Iptables,
-        accepts_published: true,
+        accepts_published: None,
         admin_chain: "CNI-ADMIN".into(),
         zone: "trusted".into(),
     }));

@@ -176,7 +176,8 @@ pub(crate) fn our_tables() -> String {
 pub(crate) fn our_tables_by(nft: &str) -> String {
     let list = |family: &str| {
         let Ok(table) = attempt(&format!("{nft} list table {family} cnm")) else { return String::new() };
-        let table = sorted(&table);
+        // The version in the table's comment is no part of the layout: an upgrade cannot change it.
+        let table = sorted(&table.replace("cnm 0.4.0 or newer", "cnm"));
         let table = table.strip_suffix("}\n").unwrap_or_default();
         let (head, objects) = table.split_at(table.find("\n\t").map_or(0, |at| at + 1));
         let (comment, objects) = objects.split_once('\n').unwrap_or_default();

@@ -343,7 +343,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool
         return Err(target.not_connected(ifname).with_details(format!("connect it with `{command}`")));
     };
 
-    let network = network_of(runtime, &attachment)?;
+    let mut network = network_of(runtime, &attachment)?;
+    runtime.update_published_ports(&mut network);
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(runtime, &network, &located)?.check()?;
     if is_checked

@@ -13,6 +13,7 @@ use std::path::Path;
 use agent_protocol::CONFIG_FILE;
 use agent_protocol::status::Host;
 use cni::Error;
+use firewall_settings::FirewallSettings;
 use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
@@ -206,7 +207,16 @@ impl Report {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
             Problem::new(msg, "`cnm repair` sets accept_ra to 2")
         }));
+        if let Err(error) = FirewallSettings::read() {
+            self.findings.problems.push(Problem::new(error.to_string(), "correct or delete the file"));
+        }
         self.dropping_chains = dropping_chains()?;
+        if self.dropping_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
+            let msg =
+                "a version before 0.4.0 has opened published ports in ufw, and its rules last only until a restart";
+            let advice = "run `cnm upgrade`; on a Kubernetes node, end each allow-list with `ufw route deny` instead";
+            self.findings.warnings.push(Problem::new(msg, advice));
+        }
         self.dropping_chains.retain(DroppingChain::has_ports);
         self.stale_rules = host::find_stale_rules()?;
         Ok(())

@@ -86,6 +86,7 @@ const OPTIONS: &[OptionSpec] = &[
     option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6")),
     option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Of("portmap", &Text("defaultHostIP"))),
     option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces")),
+    option(BRIDGES, &["acceptPublishedPorts"], Of("firewall", &Flag("acceptPublishedPorts"))),
     option(WITH_VETH, &["ingressRate"], Of("bandwidth", &Bits("ingressRate"))),
     option(WITH_VETH, &["ingressBurst"], Of("bandwidth", &Bits("ingressBurst"))),
     option(WITH_VETH, &["egressRate"], Of("bandwidth", &Bits("egressRate"))),

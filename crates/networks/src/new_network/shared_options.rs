@@ -13,7 +13,7 @@ enum Scope {
     Network(&'static str),
     /// To the whole network, whose definition has a field for it.
     Field,
-    /// To one host: it names the host's interfaces or addresses, or depends on its other networks.
+    /// To one host: it names the host's interfaces or addresses, or depends on its firewall or its other networks.
     Host,
 }
 
@@ -41,6 +41,7 @@ const SCOPES: &[(&str, Scope)] = &[
     ("underlay", Host),
     ("bridge", Host),
     ("metric", Host),
+    ("acceptPublishedPorts", Host),
     ("outbound_addr4", Host),
     ("outbound_addr6", Host),
     ("com.docker.network.bridge.host_binding_ipv4", Host),

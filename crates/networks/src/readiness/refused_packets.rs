@@ -1,12 +1,11 @@
 //! Whether a firewall of the host drops the packets of a network.
 
-use std::collections::HashSet;
-
 use cni::json::Node;
 use cni::{Code, Error};
+use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
 use model::Family;
-use netfilter::{ConfiningChain, HostFirewall};
+use netfilter::{HostFirewall, UntouchedChain};
 use system::process::is_root;
 
 use libcni::configuration::{NetworkConfig, Plugin};
@@ -17,17 +16,37 @@ use libcni::configuration::{NetworkConfig, Plugin};
 /// # Errors
 /// The chain that drops them, and what to add to it or to the configuration.
 pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
-    let Some(device) = network.plugins.first().and_then(forwarding_device).filter(|_| is_root()) else { return Ok(()) };
+    examine_forwarding(network)?.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok(())
+}
+
+/// Fails like [`check_forwarding`], but returns the warnings.
+pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, Error> {
+    let mut warnings: Vec<Error> = Vec::new();
+    let Some(device) = forwarding_device(network.main_plugin()) else { return Ok(warnings) };
+    if !is_root() {
+        return Ok(warnings);
+    }
+
+    let settings = FirewallSettings::read()?;
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    let mut warned = HashSet::new();
     for subnet in network.ip_subnets() {
-        for chain in firewall.confining_chains(&device, subnet)? {
-            let error = confined(network, &chain, &device, subnet);
+        let iptables = if subnet.addr().is_ipv6() { "table ip6 filter" } else { "table ip filter" };
+        if settings.allows_rules_in(&iptables) == Some(false)
+            && let Some(chain) = firewall.find_refusing_chain(&device, subnet)?
+            && chain.contains("FORWARD")
+        {
+            let msg = format!("{chain} drops the packets of {subnet}, and {iptables} is in forbiddenTables");
+            let advice = format!("accept them by rules that name {device}, or remove the table from {FILE}");
+            return Err(Error::new(Code::LimitedConnectivity, msg).with_details(advice));
+        }
+        for chain in firewall.untouched_chains(&device, subnet)? {
+            let error = untouched(network, &settings, &chain, &device, subnet);
             if chain.refuses_all {
                 return Err(error);
             }
-            if warned.insert(error.details.clone()) {
-                eprintln!("warning: {error}");
+            if !is_forbidden(&settings, &chain) && warnings.iter().all(|known| known.details != error.details) {
+                warnings.push(error);
             }
         }
     }
@@ -35,7 +54,7 @@ pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
     // Without the plugin and a gateway mode, cnm creates no accept rules, like the reference plugins. An administrator
     // may rely on that.
     if network.plugins.iter().any(|plugin| plugin.kind == "firewall") {
-        return Ok(());
+        return Ok(warnings);
     }
     for subnet in unprotected_subnets(network) {
         if let Some(chain) = firewall.find_refusing_chain(&device, subnet)? {
@@ -50,15 +69,27 @@ pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
             )));
         }
     }
-    Ok(())
+    Ok(warnings)
+}
+
+fn is_forbidden(settings: &FirewallSettings, chain: &UntouchedChain) -> bool {
+    settings.allows_rules_in(&format!("table {}", chain.table)) == Some(false)
 }
 
 /// The error for a chain that cnm leaves alone, such as the kill switch of a VPN.
-fn confined(network: &NetworkConfig, chain: &ConfiningChain, device: &str, subnet: IpNet) -> Error {
-    let ConfiningChain { table, chain, .. } = chain;
+fn untouched(
+    network: &NetworkConfig,
+    settings: &FirewallSettings,
+    chain: &UntouchedChain,
+    device: &str,
+    subnet: IpNet,
+) -> Error {
+    let is_forbidden = is_forbidden(settings, chain);
+    let reason = if is_forbidden { "is in forbiddenTables" } else { "also blocks packets of the host" };
+    let UntouchedChain { table, chain, .. } = chain;
     let msg = format!(
         "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds none \
-         there, because the table also blocks packets of the host"
+         there, because the table {reason}"
     );
     let (from, to) = if network.main_plugin().kind == "ptp" {
         let ip = if subnet.addr().is_ipv6() { "ip6" } else { "ip" };
@@ -74,12 +105,19 @@ fn confined(network: &NetworkConfig, chain: &ConfiningChain, device: &str, subne
     };
     let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
     let commands = commands.join("; ");
-    Error::new(Code::LimitedConnectivity, msg)
-        .with_details(format!("to let the containers bypass it: nft '{commands}'"))
+    let mut advice = format!("to let the containers bypass it until it is reloaded: nft '{commands}'");
+    let has_accept_rules =
+        network.plugins.iter().any(|plugin| plugin.kind == "firewall") || unprotected_subnets(network).is_empty();
+    if is_forbidden {
+        advice = format!("remove the table from forbiddenTables in {FILE}; or {advice}");
+    } else if has_accept_rules {
+        advice = format!("if it is no kill switch, put {{\"allowedTables\": [\"{table}\"]}} into {FILE}; or {advice}");
+    }
+    Error::new(Code::LimitedConnectivity, msg).with_details(advice)
 }
 
 /// The interface by which the host forwards packets of a network. `None` if it forwards none.
-fn forwarding_device(plugin: &Plugin) -> Option<String> {
+pub(crate) fn forwarding_device(plugin: &Plugin) -> Option<String> {
     let conf = Node::root(&plugin.conf);
     let is_on = |key| conf.flag(key).unwrap_or_default();
     let text = |key| conf.text(key).ok().flatten().map(str::to_owned);

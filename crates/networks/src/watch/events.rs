@@ -26,6 +26,8 @@ pub(super) enum Event {
     Daemon(String),
     PodmanNetworks,
     SavedResults,
+    /// The host's firewall settings have changed, or `acceptPublishedPorts` in the file of a network.
+    FirewallSettings,
 }
 
 /// Which containers are checked.
@@ -92,6 +94,7 @@ impl Suspicion {
             Event::Host(HostChange::RuleDeleted) => (Extent::Sample, "a routing rule was deleted".into()),
             Event::Host(HostChange::ForwardingDisabled) => (Extent::Sample, "forwarding was switched off".into()),
             Event::Host(HostChange::Unknown) => (Extent::All, "many links changed".into()),
+            Event::FirewallSettings => (Extent::All, "the firewall settings changed".into()),
             Event::Daemon(cause) => (Extent::All, cause),
             Event::Sandbox(None) => (Extent::All, "containers changed many firewall rules".into()),
             Event::Sandbox(Some(SandboxChange { netns_id, sender })) => {
@@ -103,7 +106,6 @@ impl Suspicion {
                 self.has_firewall_changed = true;
                 match damage {
                     FirewallDamage::Possible => (Extent::Sample, format!("{program} changed the firewall")),
-                    FirewallDamage::AllowListChanged => (Extent::All, format!("{program} changed the rules of ufw")),
                     FirewallDamage::RulesDeleted => (Extent::All, format!("{program} deleted firewall rules")),
                     FirewallDamage::TableDeleted => (
                         Extent::All,

@@ -36,7 +36,7 @@ const LONGEST_ADD: Duration = Duration::from_secs(300);
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
     let failed = |error| Error::internal(format!("cannot read the kernel's notifications: {error}"));
     let mut monitors = Monitors::open().map_err(failed)?;
-    let polled = polled::start(runtime.cache.clone()).map_err(failed)?;
+    let polled = polled::start(runtime.clone()).map_err(failed)?;
     let (upgrade, upgrades) = mpsc::channel();
     watch_binary(move |binary| drop(upgrade.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);

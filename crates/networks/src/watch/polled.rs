@@ -1,9 +1,15 @@
-//! Notices what the kernel does not report: daemons that end or hang, and changed files of runtimes.
+//! Notices what the kernel does not report: daemons that end or hang, and changed files.
 
+use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::SystemTime;
 use std::{fs, io, thread};
 
-use libcni::cache::Cache;
+use cni::json::Json;
+use firewall_settings::FirewallSettings;
+use libcni::configuration::read_directory;
+use libcni::published_ports::setting_of;
+use libcni::runtime::Runtime;
 use system::daemon::UPGRADE_INTERVAL;
 
 use super::events::Event;
@@ -11,13 +17,17 @@ use crate::daemon_socket::{Probe, on_demand_daemons};
 use crate::store::podman::file_versions;
 
 /// Starts the thread that polls. It also ends a daemon for which a round is waiting.
-pub(super) fn start(cache: Cache) -> io::Result<Receiver<Event>> {
+pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
     let (sender, receiver) = channel();
-    thread::Builder::new().spawn(move || poll(&cache, &sender))?;
+    thread::Builder::new().spawn(move || poll(&runtime, &sender))?;
     Ok(receiver)
 }
 
-fn poll(cache: &Cache, sender: &Sender<Event>) {
+fn poll(runtime: &Runtime, sender: &Sender<Event>) {
+    let Runtime { cache, config_dir, .. } = runtime;
+    let mut host_settings = FirewallSettings::read();
+    let mut network_files = modification_times(config_dir);
+    let mut network_settings = read_network_settings(config_dir);
     let (mut networks, mut results) = (file_versions(), cache.versions());
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
@@ -26,6 +36,14 @@ fn poll(cache: &Cache, sender: &Sender<Event>) {
         let mut events = Vec::new();
         events.extend(has_changed(&mut networks, file_versions()).then_some(Event::PodmanNetworks));
         events.extend(has_changed(&mut results, cache.versions()).then_some(Event::SavedResults));
+        if has_changed(&mut host_settings, FirewallSettings::read()) {
+            events.push(Event::FirewallSettings);
+        }
+        if has_changed(&mut network_files, modification_times(config_dir))
+            && has_changed(&mut network_settings, read_network_settings(config_dir))
+        {
+            events.push(Event::FirewallSettings);
+        }
 
         for (daemon, reported) in &mut daemons {
             let socket = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
@@ -39,6 +57,18 @@ fn poll(cache: &Cache, sender: &Sender<Event>) {
         }
         events.into_iter().for_each(|event| drop(sender.send(event)));
     }
+}
+
+/// When each file of a directory was modified.
+fn modification_times(directory: &Path) -> Vec<SystemTime> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.path().metadata().and_then(|file| file.modified()).ok()).collect()
+}
+
+/// The names of the networks that set `acceptPublishedPorts`, each with its value.
+fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
+    let networks = read_directory(directory).unwrap_or_default().networks;
+    networks.iter().filter_map(|network| Some((network.name.clone(), setting_of(network)?))).collect()
 }
 
 fn has_changed<T: PartialEq>(known: &mut T, current: T) -> bool {

@@ -42,7 +42,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
             overlay,
             {"type": "portmap", "capabilities": {"portMappings": true}},
             {"type": "bandwidth", "capabilities": {"bandwidth": true}},
-            {"type": "firewall"},
+            {"type": "firewall", "acceptPublishedPorts": true},
         ],
     }))
 }

@@ -11,7 +11,7 @@ fn forwarding(addresses: &[&str], ingress: Ingress) -> Forwarding {
         shared: false,
         ingress,
         forwarding_backend: ForwardingBackend::Iptables,
-        accepts_published: true,
+        accepts_published: None,
         admin_chain: "CNI-ADMIN".into(),
         zone: "trusted".into(),
     }

@@ -46,8 +46,6 @@ pub(crate) enum Match {
     DestinationPort(u16),
     /// `multiport --dports`, at most 15
     DestinationPorts(Vec<u16>),
-    /// `multiport --dports` with a range. Each item is a first and a last port.
-    DestinationPortRanges(Vec<(u16, u16)>),
     /// `mark --mark value/mask`
     Mark(u32, u32),
     /// `addrtype --dst-type LOCAL`
@@ -60,20 +58,6 @@ pub(crate) enum Match {
     Redirected,
     /// Another option, as `iptables-save` prints it. If the rule was read by netlink, it has only the name.
     Other(String),
-}
-
-impl Match {
-    /// Whether it selects a destination port. `None` if it is about something else.
-    pub(crate) fn selects_port(&self, port: u16) -> Option<bool> {
-        match self {
-            Self::DestinationPort(one) => Some(*one == port),
-            Self::DestinationPorts(ports) => Some(ports.contains(&port)),
-            Self::DestinationPortRanges(ranges) => {
-                Some(ranges.iter().any(|(first, last)| (*first..=*last).contains(&port)))
-            }
-            _ => None,
-        }
-    }
 }
 
 /// What happens to the packets.

@@ -52,7 +52,7 @@ fn unknown_options_are_kept_as_they_are_written() {
         " -p tcp -m tcp ! --dport 80 -j ACCEPT",
         " -p tcp -m tcp --dport 80:90 -j ACCEPT",
         " -p tcp -m tcp --sport 80 -j ACCEPT",
-        " -m multiport --sports 80:90 -j ACCEPT",
+        " -m multiport --dports 80:90 -j ACCEPT",
         " -m conntrack --ctstate NEW -j ACCEPT",
         " -m addrtype --dst-type UNICAST -j ACCEPT",
         " -j DNAT --to-destination 10.1.2.3",

@@ -49,13 +49,6 @@ impl Match {
         Some(match (name, option, value) {
             ("comment", "--comment", text) => Self::Comment(text.to_owned()),
             ("tcp" | "udp" | "sctp", "--dport", port) => Self::DestinationPort(port.parse().ok()?),
-            ("multiport", "--dports", ranges) if ranges.contains(':') => {
-                let range = |text: &str| {
-                    let (first, last) = text.split_once(':').unwrap_or((text, text));
-                    first.parse().ok().zip(last.parse().ok())
-                };
-                Self::DestinationPortRanges(ranges.split(',').map(range).collect::<Option<_>>()?)
-            }
             ("multiport", "--dports", ports) => {
                 Self::DestinationPorts(ports.split(',').map(|port| port.parse().ok()).collect::<Option<_>>()?)
             }
@@ -210,12 +203,6 @@ impl Display for Rule {
                 Match::DestinationPorts(ports) => {
                     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
                     write!(f, " -m multiport --dports {}", ports.join(","))?;
-                }
-                Match::DestinationPortRanges(ranges) => {
-                    let range = |(first, last): &(u16, u16)| {
-                        if first == last { first.to_string() } else { format!("{first}:{last}") }
-                    };
-                    write!(f, " -m multiport --dports {}", Vec::from_iter(ranges.iter().map(range)).join(","))?;
                 }
                 Match::Mark(value, u32::MAX) => write!(f, " -m mark --mark {value:#x}")?,
                 Match::Mark(value, mask) => write!(f, " -m mark --mark {value:#x}/{mask:#x}")?,

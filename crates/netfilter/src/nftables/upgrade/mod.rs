@@ -9,7 +9,9 @@ pub(crate) mod overlays;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
+use std::path::Path;
 
+use firewall_settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::firewalld::Member;
@@ -92,7 +94,7 @@ pub(crate) const QUESTIONS: [Question<'static>; 4] =
 /// The tables whose layout is outdated. `answers` are those to [`QUESTIONS`].
 pub(crate) fn outdated_tables(answers: &[Answer]) -> impl Iterator<Item = Table> {
     let tables = TABLES.into_iter().zip(answers.chunks(2));
-    tables.filter(|(_, answers)| matches!(answers, [Answer::Table(_), Answer::Absent])).map(|(table, _)| table)
+    tables.filter(|(_, answers)| matches!(answers, [Answer::Table { .. }, Answer::Absent])).map(|(table, _)| table)
 }
 
 /// Whether the rules of a network are from an outdated layout, and no ADD or REPAIR has completed them since.
@@ -105,6 +107,15 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     let users = nft.shared_elements(&USERS)?;
     let mut outdated = users.iter().filter(|user| OwnerTag::is_outdated(&user.comment));
     Ok(outdated.any(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)))
+}
+
+/// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's settings.
+/// The table's comment says it, which the kernel never changes.
+#[must_use]
+pub fn is_settings_upgrade_pending() -> bool {
+    let Ok((_, view)) = Nft::open(&[Question::Table(INET)]) else { return false };
+    let is_old = matches!(&view.answers[0], Answer::Table { comment, .. } if comment.ends_with("made by cnm"));
+    is_old && !Path::new(UPGRADE_STAMP).exists()
 }
 
 /// Upgrades all of our tables. This also finds chains that a plugin of 6580995 or 1d1cf5d has created since the last

@@ -1,0 +1,136 @@
+//! The host's settings in [`FILE`]: what cnm may do in the firewalls of other programs.
+//!
+//! ```json
+//! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
+//! ```
+//!
+//! They are not in `cnm.toml`, because the plugins link no TOML parser, and because 0.3.0 refuses unknown keys there.
+
+use std::io::ErrorKind;
+
+use cni::Error;
+use cni::json::{Json, Node, same_key};
+use model::{ACCEPT_PUBLISHED_PORTS, KernelError};
+use system::text;
+
+/// The file with the settings.
+pub const FILE: &str = "/etc/cni/cnm-firewall.json";
+/// The empty file by which `cnm upgrade` records that it has chosen the settings for a host from before 0.4.0.
+pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
+
+const ALLOWED_TABLES: &str = "allowedTables";
+const FORBIDDEN_TABLES: &str = "forbiddenTables";
+const KEYS: [&str; 3] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES];
+
+/// The content of [`FILE`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FirewallSettings {
+    /// Whether published ports are opened through a default of drop, in networks that do not say it themselves.
+    pub accepts_published: Option<bool>,
+    allowed_tables: Vec<String>,
+    forbidden_tables: Vec<String>,
+}
+
+impl FirewallSettings {
+    /// Reads the file. Nothing is set if it does not exist, or if a rootless user may not read it.
+    ///
+    /// # Errors
+    /// If the file is invalid. Ignoring it could open ports that it closes.
+    pub fn read() -> Result<Self, KernelError> {
+        let what = || format!("read {FILE}");
+        match text::read(FILE) {
+            Ok(text) => {
+                text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+                Ok(Self::default())
+            }
+            Err(error) => Err(KernelError::io(what(), &error)),
+        }
+    }
+
+    fn parse(text: &str) -> Result<Self, Error> {
+        // An editor empties the file for a moment while it saves it.
+        if text.trim().is_empty() {
+            return Err(Error::config("the file is empty; write {} for the defaults, or delete it"));
+        }
+        let document = Json::parse(text.as_bytes()).map_err(|error| {
+            error.with_details(format!("expected JSON like {{\"{ACCEPT_PUBLISHED_PORTS}\": false}}"))
+        })?;
+        let root = Node::root(&document);
+        for (key, _) in root.entries()? {
+            if !KEYS.iter().any(|known| same_key(key, known)) {
+                return Err(Error::config(format!("unknown key {key:?}; the keys are {}", KEYS.join(", "))));
+            }
+        }
+
+        let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
+        let forbidden_tables = parse_tables(&root, FORBIDDEN_TABLES)?;
+        if let Some(table) = allowed_tables.iter().find(|table| forbidden_tables.contains(table)) {
+            return Err(Error::config(format!("{table:?} is in both {ALLOWED_TABLES} and {FORBIDDEN_TABLES}")));
+        }
+        Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
+    }
+
+    /// Whether cnm may add rules to a table, written like `table inet filter`. `None` if no list names it.
+    #[must_use]
+    pub fn allows_rules_in(&self, table: &impl ToString) -> Option<bool> {
+        let table = table.to_string();
+        if self.forbidden_tables.contains(&table) {
+            return Some(false);
+        }
+        self.allowed_tables.contains(&table).then_some(true)
+    }
+}
+
+/// Parses a list of tables, and writes each as `nft list tables` prints it.
+fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
+    let mut tables = Vec::new();
+    for table in root.strings(key)? {
+        let words: Vec<&str> = table.split_whitespace().collect();
+        match words.strip_prefix(&["table"]).unwrap_or(&words) {
+            [_, name] if name.starts_with("firewalld") => {
+                return Err(root.key_error(key, "firewalld gets no rules; choose a zone with the key firewalldZone"));
+            }
+            [family @ ("ip" | "ip6" | "inet"), name] => tables.push(format!("table {family} {name}")),
+            _ => {
+                let expected = "expected the family ip, ip6 or inet and a name, like \"inet filter\"";
+                return Err(root.key_error(key, format!("{table:?}: {expected}")));
+            }
+        }
+    }
+    Ok(tables)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_are_allowed_forbidden_or_not_named() {
+        let text = r#"{"AllowedTables": [" inet  filter"], "forbiddenTables": ["table ip6 vpn"]}"#;
+        let settings = FirewallSettings::parse(text).unwrap();
+        assert_eq!(settings.allows_rules_in(&"table inet filter"), Some(true));
+        assert_eq!(settings.allows_rules_in(&"table ip6 vpn"), Some(false));
+        assert_eq!(settings.allows_rules_in(&"table ip filter"), None);
+        assert_eq!(settings.accepts_published, None);
+    }
+
+    #[test]
+    fn a_mistake_is_an_error_that_names_it() {
+        for (text, expected) in [
+            ("\n", "empty"),
+            ("acceptPublishedPorts = false", "expected JSON like"),
+            ("false", "object"),
+            (r#"{"acceptPublishedPort": false}"#, "unknown key"),
+            (r#"{"acceptPublishedPorts": "no"}"#, "acceptPublishedPorts"),
+            (r#"{"allowedTables": "inet filter"}"#, "allowedTables"),
+            (r#"{"allowedTables": ["filter"]}"#, "like \"inet filter\""),
+            (r#"{"forbiddenTables": ["inet firewalld"]}"#, "firewalldZone"),
+            (r#"{"allowedTables": ["ip a"], "forbiddenTables": ["ip a"]}"#, "in both"),
+        ] {
+            let error = FirewallSettings::parse(text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The key `acceptPublishedPorts`, whose current value holds for running containers, too.
+//!
+//! A network has one value in the kernel. So CHECK and REPAIR must not pass the values that were saved with each
+//! container: the oldest container would undo a change.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use cni::json::{Json, Node};
+use model::ACCEPT_PUBLISHED_PORTS;
+
+use crate::cache::Cache;
+use crate::configuration::{Directory, NetworkConfig, Plugin, read_directory};
+
+/// The plugin that has the key.
+pub const FIREWALL: &str = "firewall";
+
+/// The value of the key in a network. `None` if it is not set.
+pub fn setting_of(network: &NetworkConfig) -> Option<Json> {
+    let firewall = network.plugins.iter().find(|plugin| plugin.kind == FIREWALL)?;
+    Some(Node::root(&firewall.conf).get(ACCEPT_PUBLISHED_PORTS).ok()??.value().clone())
+}
+
+/// Whether the value in a configuration is the network's current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Certainty {
+    /// It is.
+    Current,
+    /// It is a saved value, because the network's file is invalid or being written.
+    MayBeOutdated,
+}
+
+/// The current configurations of networks, which are read when they are first needed.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentNetworks {
+    files: Option<Directory>,
+    /// The configurations in the saved results of each network, the newest first.
+    saved: HashMap<String, Vec<NetworkConfig>>,
+}
+
+impl CurrentNetworks {
+    /// Gives a saved configuration the value in the network's file. Without a file in `directory`, as with nerdctl and
+    /// Nomad, it is the value of the network's newest container.
+    pub(crate) fn update(&mut self, network: &mut NetworkConfig, directory: &Path, cache: &Cache) -> Certainty {
+        let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind == FIREWALL) else {
+            return Certainty::Current;
+        };
+        let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());
+        let mut current = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
+        let has_invalid_file = current.is_none() && has_invalid_file(files, &network.name);
+        if current.is_none() {
+            let saved = self.saved.entry(network.name.clone());
+            let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
+            current = saved.iter().find(|other| is_same_network(other, network));
+        }
+
+        let value = setting_of(current.unwrap_or(network));
+        let conf = &mut network.plugins[firewall].conf;
+        match value {
+            Some(value) => conf.set(ACCEPT_PUBLISHED_PORTS, value),
+            None => conf.remove(ACCEPT_PUBLISHED_PORTS),
+        }
+        if has_invalid_file { Certainty::MayBeOutdated } else { Certainty::Current }
+    }
+}
+
+/// Whether one of the files that cannot be used has the name of the network.
+fn has_invalid_file(files: &Directory, network: &str) -> bool {
+    let name = format!("\"name\":\"{network}\"");
+    let mut texts = files.invalid_files.iter().filter_map(|(file, _)| system::text::read(file).ok());
+    texts.any(|text| text.replace(char::is_whitespace, "").contains(&name))
+}
+
+/// The configurations in the saved results of a network, the newest first.
+fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<NetworkConfig> {
+    let mut attachments = cache.read_network(network).unwrap_or_default().attachments;
+    attachments.sort_by_cached_key(|attachment| cache.saved_at(attachment));
+    attachments.dedup_by(|one, other| one.config == other.config);
+    attachments.iter().rev().filter_map(|one| NetworkConfig::from_saved(&one.config, directory).ok()).collect()
+}
+
+/// Whether two configurations describe one network. Networks of two runtimes may have the same name.
+fn is_same_network(first: &NetworkConfig, second: &NetworkConfig) -> bool {
+    first.name == second.name && bridge_of(first.main_plugin()) == bridge_of(second.main_plugin())
+}
+
+fn bridge_of(plugin: &Plugin) -> Option<&str> {
+    Node::root(&plugin.conf).text("bridge").ok().flatten()
+}

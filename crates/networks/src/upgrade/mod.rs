@@ -1,0 +1,195 @@
+//! What `cnm upgrade` does and says about the firewalls of other programs.
+//!
+//! Versions before 0.4.0 open published ports through ufw's default of drop. The first upgrade from one of them keeps
+//! the ports open by the host's setting, unless that would override an allow-list.
+
+mod ufw_rules;
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use cni::json::Json;
+use cni::{Code, Error};
+use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
+use libcni::configuration::NetworkConfig;
+use libcni::published_ports::setting_of;
+use libcni::runtime::Runtime;
+use linux::Linux;
+use model::{ACCEPT_PUBLISHED_PORTS, Family, ingress_addresses};
+use netfilter::{Redirection, is_settings_upgrade_pending};
+use system::file::{self, Access, Durability};
+use system::text;
+
+use crate::guarded_ports::{self, DroppingChain, dropping_chains, left_to_ufw, list, ufw_commands};
+use crate::ingress::has_ingress;
+use crate::readiness::refused_packets::{examine_forwarding, forwarding_device};
+use crate::store;
+use ufw_rules::{AllowRule, Subnet};
+
+/// The beginnings of the versions that open published ports although ufw is active.
+const EARLIER_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
+
+/// What an upgrade has found before it repairs the containers.
+#[derive(Debug, Default)]
+pub struct FirewallUpgrade {
+    chains_before: Vec<DroppingChain>,
+    decision: Decision,
+}
+
+/// What an upgrade has decided for ufw.
+#[derive(Debug, Default)]
+enum Decision {
+    /// ufw is not active, the administrator has chosen the setting, or this is not the first upgrade.
+    #[default]
+    NotNeeded,
+    /// The host has got the setting `true`.
+    KeepOpen,
+    /// One of these rules is an allow-list for one of the networks, so ufw decides.
+    LeaveToUfw { rules: Vec<AllowRule>, networks: Vec<NetworkConfig> },
+}
+
+impl FirewallUpgrade {
+    /// Chooses the host's setting, if this is the first upgrade from a version before 0.4.0. The installer says that by
+    /// `previous_version`, or the kernel has that version's table.
+    ///
+    /// # Errors
+    /// If rules cannot be read, or a file cannot be written. Then it can be repeated.
+    pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
+        let mut upgrade = Self { chains_before: dropping_chains()?, decision: Decision::NotNeeded };
+        let is_earlier = |version: &str| EARLIER_VERSIONS.iter().any(|earlier| version.starts_with(earlier));
+        let is_from_earlier = previous_version.is_some_and(is_earlier) || is_settings_upgrade_pending();
+        if !is_from_earlier || Path::new(UPGRADE_STAMP).exists() {
+            return Ok(upgrade);
+        }
+
+        let has_ufw = upgrade.chains_before.iter().any(|chain| chain.has_ufw);
+        if has_ufw && FirewallSettings::read()?.accepts_published.is_none() {
+            upgrade.decision = decide(runtime)?;
+        }
+        write(UPGRADE_STAMP, "")?;
+        Ok(upgrade)
+    }
+
+    /// Describes the `chains` as they are after the repair, and names the ports that the upgrade has closed.
+    pub fn describe(&self, chains: &[DroppingChain]) -> String {
+        let mut text = String::new();
+        let mut chains = chains.to_vec();
+        chains.retain(DroppingChain::has_ports);
+        match &self.decision {
+            Decision::NotNeeded => {}
+            Decision::KeepOpen => {
+                text += &format!(
+                    "published ports stay open although ufw is active: {FILE} has got \"{ACCEPT_PUBLISHED_PORTS}\": \
+                     true\n  remove that key before you limit a port to some clients by `ufw route allow from`\n"
+                );
+            }
+            Decision::LeaveToUfw { rules, networks } => {
+                text += &describe_allow_list(rules, networks, left_to_ufw(&chains));
+                // The usual advice would open the ports of the allow-list, too.
+                chains.retain(|chain| !chain.has_ufw);
+            }
+        }
+
+        for chain in &chains {
+            let before = self.chains_before.iter().filter(|before| before.chain == chain.chain);
+            let were_open: HashSet<&Redirection> = before.flat_map(|before| &before.open).collect();
+            let closed = Vec::from_iter(chain.closed.iter().filter(|port| were_open.contains(port)).cloned());
+            if !closed.is_empty() {
+                text +=
+                    &format!("the upgrade has closed these published ports in {}: {}\n", chain.chain, list(&closed));
+            }
+        }
+        text + &guarded_ports::describe(&chains)
+    }
+}
+
+/// Gives a host with ufw the setting `true`, unless it has an allow-list.
+fn decide(runtime: &Runtime) -> Result<Decision, Error> {
+    let rules = ufw_rules::read()?;
+    let networks = all_networks(runtime)?;
+    let mut subnets = subnets_of(&networks);
+    let mut host = Linux::open(None)?;
+    for rule in &rules {
+        subnets.extend(rule.possible_subnet(&mut host)?);
+    }
+    if subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet))) {
+        return Ok(Decision::LeaveToUfw { rules, networks });
+    }
+
+    let existing = text::read(FILE).unwrap_or_else(|_| "{}".into());
+    let mut settings = text::parse_typed(&existing, |text| Json::parse(text.as_bytes()))?;
+    settings.set(ACCEPT_PUBLISHED_PORTS, Json::Bool(true));
+    write(FILE, &format!("{}\n", settings.pretty()))?;
+    Ok(Decision::KeepOpen)
+}
+
+/// Says which of the `ports` have no rule in ufw, and which networks would override an allow-list.
+fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
+    let subnets = subnets_of(networks);
+    ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.decides_about(port, subnet))));
+
+    let mut text = String::from(
+        "ufw has an allow-list, so it decides about all published ports from now on. Each port, also of a stopped \
+         container, needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
+    );
+    if !ports.is_empty() {
+        text += &format!("these ports are closed now: {}. To open them:\n{}", list(&ports), ufw_commands(&ports));
+    }
+    for network in networks.iter().filter(|network| setting_of(network) == Some(Json::Bool(true))) {
+        text += &format!(
+            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides the allow-list once its containers are \
+             restarted; remove that key\n",
+            network.name
+        );
+    }
+    text
+}
+
+/// One sentence with advice for each network with containers whose packets another firewall drops, or may drop.
+///
+/// # Errors
+/// If the networks or the saved results cannot be read.
+pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
+    let mut sentences = Vec::new();
+    for network in all_networks(runtime)?.iter().filter(|network| runtime.cache.has_attachment_to(&network.name)) {
+        let name = &network.name;
+        match examine_forwarding(network) {
+            Ok(warnings) => {
+                let describe = |warning| format!("the containers of {name} may be cut off: {warning}");
+                sentences.extend(warnings.iter().map(describe));
+            }
+            Err(error) if error.code == Code::LimitedConnectivity => {
+                sentences.push(format!("the containers of {name} are cut off: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(sentences)
+}
+
+/// The networks in files, and those that only saved results describe.
+fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let mut networks = store::read_networks(runtime)?.networks;
+    store::results::add_networks(runtime, &mut networks, &runtime.attachments()?);
+    Ok(networks)
+}
+
+/// The subnets to which the host forwards the packets of published ports.
+fn subnets_of(networks: &[NetworkConfig]) -> Vec<Subnet> {
+    let mut subnets = Vec::new();
+    for network in networks {
+        let device = forwarding_device(network.main_plugin()).unwrap_or_default();
+        let mut addresses = network.ip_subnets();
+        if has_ingress(network) {
+            addresses.push(ingress_addresses(Family::V4));
+        }
+        subnets.extend(addresses.into_iter().map(|addresses| Subnet { device: device.clone(), addresses }));
+    }
+    subnets
+}
+
+fn write(path: &str, text: &str) -> Result<(), Error> {
+    let temporary = format!("{path}.new");
+    file::replace(path.as_ref(), temporary.as_ref(), text.as_bytes(), Access::Public, Durability::Synced)
+        .map_err(|error| Error::new(Code::Io, format!("cannot write {path}: {error}")))
+}

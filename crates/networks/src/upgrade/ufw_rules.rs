@@ -1,0 +1,149 @@
+//! Reads the rules of `ufw route allow` once, to find the allow-lists that 0.3.0 has respected.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+
+use cni::Error;
+use ipnet::IpNet;
+use model::{Kernel, LinkName, Netns, is_endpoint_group, is_shared_group};
+use netfilter::Redirection;
+use system::programs;
+
+/// A rule of `ufw route allow` or `ufw route limit`.
+#[derive(Debug, Default)]
+pub(super) struct AllowRule {
+    source: Option<IpNet>,
+    destination: Option<IpNet>,
+    in_interface: Option<String>,
+    out_interface: Option<String>,
+    protocol: Option<String>,
+    /// The destination ports. Empty means all.
+    ports: Vec<RangeInclusive<u16>>,
+}
+
+/// A subnet of containers.
+#[derive(Debug)]
+pub(super) struct Subnet {
+    /// The host's interface that leads to it.
+    pub(super) device: String,
+    pub(super) addresses: IpNet,
+}
+
+/// Lists the rules of both families.
+pub(super) fn read() -> Result<Vec<AllowRule>, Error> {
+    let list = |program, chain| programs::run(&programs::find(program, "iptables")?, &["-w", "-S", chain], "");
+    let ipv4 = list("iptables", "ufw-user-forward")?;
+    // The chain does not exist if ufw or the kernel has no IPv6.
+    let ipv6 = list("ip6tables", "ufw6-user-forward").unwrap_or_default();
+    Ok(ipv4.lines().chain(ipv6.lines()).filter_map(AllowRule::parse).collect())
+}
+
+impl AllowRule {
+    /// Parses a line of `iptables -S`. `None` if it accepts no packet of a protocol with ports.
+    fn parse(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
+        let accepts = value("-j").is_some_and(|target| target == "ACCEPT" || target.ends_with("-user-limit-accept"));
+        if !accepts || !matches!(value("-p"), None | Some("tcp" | "udp" | "sctp")) {
+            return None;
+        }
+
+        let ports = value("--dport").or(value("--dports")).unwrap_or_default();
+        Some(Self {
+            source: value("-s").and_then(|subnet| subnet.parse().ok()),
+            destination: value("-d").and_then(|subnet| subnet.parse().ok()),
+            in_interface: value("-i").map(str::to_owned),
+            out_interface: value("-o").map(str::to_owned),
+            protocol: value("-p").map(str::to_owned),
+            ports: ports.split(',').filter_map(parse_port_range).collect(),
+        })
+    }
+
+    /// Whether it allows only some clients to reach a destination that may be in the subnet. 0.3.0 has kept all other
+    /// clients out.
+    pub(super) fn is_allow_list_for(&self, subnet: &Subnet) -> bool {
+        let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
+            || self.in_interface.as_ref() == Some(&subnet.device);
+        let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
+        // A rule for a whole network without a destination lets that network out, for example a VPN.
+        let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
+        self.names_clients() && !is_from_subnet && self.leads_to(subnet) && (names_destination || is_one_client)
+    }
+
+    /// The destination of the rule as a subnet, if it could belong to containers whose network cnm does not know: the
+    /// host has no such interface or route now, as for the stopped containers of Nomad, or cnm has created the interface.
+    pub(super) fn possible_subnet(&self, host: &mut dyn Kernel) -> Result<Option<Subnet>, Error> {
+        let link = match (&self.out_interface, self.destination) {
+            (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,
+            (None, Some(destination)) => match host.route_to(Netns::Host, destination.addr())? {
+                Some(route) if route.gateway.is_none() => host.link(Netns::Host, &LinkName::Index(route.link))?,
+                _ => None,
+            },
+            (None, None) => None,
+        };
+        if link.is_some_and(|link| !is_shared_group(link.group) && !is_endpoint_group(link.group)) {
+            return Ok(None);
+        }
+        let addresses = self.destination.unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
+        Ok(Some(Subnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
+    }
+
+    /// Whether it says who reaches a published port in the subnet: all clients, or those of an allow-list.
+    pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
+        let (address, number) = port.target;
+        subnet.addresses.contains(&address)
+            && self.leads_to(subnet)
+            && (!self.names_clients() || self.is_allow_list_for(subnet))
+            && self.destination.is_none_or(|destination| destination.contains(&address))
+            && self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
+            && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
+    }
+
+    fn names_clients(&self) -> bool {
+        self.source.is_some() || self.in_interface.is_some()
+    }
+
+    fn leads_to(&self, Subnet { device, addresses }: &Subnet) -> bool {
+        self.destination.is_none_or(|destination| addresses.contains(&destination) || destination.contains(addresses))
+            && self.out_interface.as_ref().is_none_or(|interface| interface == device)
+    }
+}
+
+/// Parses `80` or `6000:6007`.
+fn parse_port_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once(':').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Protocol;
+
+    use super::*;
+
+    #[test]
+    fn only_rules_for_some_clients_of_the_subnet_are_allow_lists() {
+        let subnet = Subnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
+        let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2].into(), 80) };
+        for (line, is_allow_list, decides_about_web) in [
+            ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
+            ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true, true),
+            ("-s 192.0.2.7/32 -p udp -m udp --dport 80 -m comment --comment app -j ACCEPT", true, false),
+            ("-s 192.0.2.7/32 -p tcp -m tcp --dport 22 -j ufw-user-limit-accept", true, false),
+            ("-s 192.0.2.0/24 -d 10.88.0.5/32 -j ACCEPT", true, false),
+            ("-i eth1 -o cni0 -j ACCEPT", true, true),
+            ("-s 2001:db8::7/128 -j ACCEPT", true, true),
+            ("-p tcp -m tcp --dport 80 -j ACCEPT", false, true),
+            ("-s 192.0.2.7/32 -j DROP", false, false),
+            ("-s 10.8.0.0/24 -j ACCEPT", false, false),
+            ("-i wg0 -o eth0 -j ACCEPT", false, false),
+            ("-i cni0 -p tcp -m tcp --dport 80 -j ACCEPT", false, false),
+            ("-s 192.0.2.7/32 -d 172.17.0.2/32 -j ACCEPT", false, false),
+            ("-s 192.0.2.7/32 -p esp -j ACCEPT", false, false),
+        ] {
+            let rule = AllowRule::parse(line);
+            assert_eq!(rule.as_ref().is_some_and(|rule| rule.is_allow_list_for(&subnet)), is_allow_list, "{line}");
+            assert_eq!(rule.is_some_and(|rule| rule.decides_about(&web, &subnet)), decides_about_web, "{line}");
+        }
+    }
+}
