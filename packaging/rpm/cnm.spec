@@ -50,6 +50,10 @@ for file in /usr/local/bin/cnm /usr/local/bin/overlay-agent /usr/local/lib/syste
     test ! -e $file || echo "warning: $file of another installation hides this package; see /usr/share/doc/cnm/docs/install.md" >&2
 done
 
+%triggerun -- cnm < 0.4.0
+# Only a trigger learns the previous version. The file exists if the first run has found that version's firewall table.
+test -e /var/lib/cnm/firewall-settings-upgraded || /usr/bin/cnm upgrade --from 0.3.0 || :
+
 %preun
 if test "$1" = 0; then
     # The units may be those of another installation.
