@@ -187,7 +187,10 @@ fn a_file_does_not_open_what_the_configuration_has_closed_since() {
         host.write_file(&file, network.to_string());
         let _new = connect(&host, "new", 8080);
         let rules = all_rules(&host);
-        assert!(!rules.contains("CNM-IN") && !rules.contains("dnat accept"), "{backend}, {has_nftables_file}: {rules}");
+        assert!(
+            !rules.contains("-A CNM-IN-") && !rules.contains("dnat accept"),
+            "{backend}, {has_nftables_file}: {rules}"
+        );
     }
 }
 

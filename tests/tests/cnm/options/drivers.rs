@@ -244,3 +244,15 @@ pub(super) fn host_interface_name() {
     host.run("sh /run/setup");
     assert_eq!(host.json("ip -j link show to-one")[0]["ifindex"], one.json("ip -j link show eth0")[0]["link_index"]);
 }
+
+pub(super) fn accept_published_ports() {
+    for accepts in [true, false] {
+        let host = TestHost::new();
+        let outside = host.outside();
+        host.run("iptables -A FORWARD -j REJECT");
+        host.cnm(&format!("create -o acceptPublishedPorts={accepts} web"));
+        let container = crate::repair::connect(&host, "one", 8080);
+        let _server = container.echo_on(80);
+        assert_eq!(outside.query_tcp((crate::repair::PUBLISHED, 8080)).is_some(), accepts);
+    }
+}

@@ -81,6 +81,7 @@ const DRIVERS: &[Case] = &[
     (&["outbound_addr4", "outbound_addr6"], Works(drivers::outbound_address)),
     (&["com.docker.network.bridge.enable_ip_masquerade"], Works(drivers::masquerading)),
     (&["com.docker.network.bridge.enable_icc"], Works(drivers::icc)),
+    (&["acceptPublishedPorts"], Works(drivers::accept_published_ports)),
     (&["isolate"], Works(drivers::isolate)),
     (
         &["com.docker.network.bridge.gateway_mode_ipv4", "com.docker.network.bridge.gateway_mode_ipv6"],

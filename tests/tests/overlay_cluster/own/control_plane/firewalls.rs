@@ -1,6 +1,7 @@
 //! Firewalls on and between the hosts.
 
 use cnm_tests::cluster::{Agents, Cluster, Plan};
+use cnm_tests::connectivity::ask;
 use cnm_tests::{Firewalld, Pings, eventually};
 use serde_json::json;
 
@@ -80,4 +81,34 @@ fn ingress_works_behind_firewalld_that_sees_bridged_packets() {
     other.cnm("network rm shop");
     assert_eq!(other.run("firewall-cmd --zone=trusted --list-interfaces").trim(), "");
     drop(agents);
+}
+
+#[test]
+fn accept_published_ports_holds_for_ingress_on_a_host_without_a_container() {
+    let cluster = Cluster::build(Plan::hosts(2).switched());
+    let entry = cluster.host(1);
+    let other = cluster.host(2);
+    entry.run("iptables -A FORWARD -j REJECT");
+    let _agents = Agents::start(&cluster);
+    entry.cnm("network create -d overlay -o ingress -o acceptPublishedPorts=false --subnet 10.94.0.0/16 shop");
+    other.cnm("network create -d overlay -o ingress --subnet 10.94.0.0/16 shop");
+    let _web = start(other, "web", [PORT]);
+    let assert_closed = |advice: &str| {
+        eventually(advice, || match entry.try_cnm("status").text() {
+            status if status.contains(advice) => Ok(()),
+            status => Err(status),
+        });
+        assert!(!ask(cluster.outside(), port_of(entry), false).starts_with("web"));
+    };
+    assert_closed("only its own rules open: 8080/tcp");
+
+    entry.run("sed -i /acceptPublishedPorts/s/[^\"]false/null/ /etc/cni/net.d/zz-shop.conflist");
+    entry.cnm("repair");
+    assert_answers(cluster.outside(), port_of(entry), "web");
+
+    entry.run("iptables -N ufw-user-forward");
+    entry.cnm("repair");
+    assert_closed("ufw route allow to any port 80 proto tcp");
+    entry.run("iptables -I FORWARD -p tcp --dport 80 -j ACCEPT");
+    assert_answers(cluster.outside(), port_of(entry), "web");
 }

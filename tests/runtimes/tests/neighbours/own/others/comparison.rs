@@ -4,7 +4,7 @@ use std::thread;
 
 use cnm_runtime_tests::Machine;
 use cnm_tests::connectivity::{NamedServer, ask_patiently, outside_with_routes};
-use cnm_tests::{Firewalld, Host, Namespace, OUTSIDE, Root, Sandbox, UPLINK, Watcher, eventually};
+use cnm_tests::{Firewalld, Host, Namespace, OUTSIDE, Plugins, Root, Sandbox, UPLINK, Watcher, eventually};
 use serde_json::json;
 
 const FRIEND: &str = "198.51.100.20";
@@ -23,15 +23,25 @@ struct Row {
     netavark: &'static str,
     /// The reference plugins and netavark lose `out` if the firewall is started after the container.
     must_be_first: bool,
+    /// The connections that work when 0.3.0 has connected the container, and cnm was upgraded.
+    upgraded: &'static str,
+    /// Commands that the administrator runs one after the other, each with the connections that work then with cnm.
+    changes: &'static [(&'static str, &'static str)],
 }
 
 #[test]
 fn ufw_with_a_ban() {
     assert_row(&Row {
         start: |host| start_ufw(host, &format!("deny from {BANNED}")),
-        cnm: "friend stranger out",
+        cnm: "out",
         reference: "out",
         netavark: "",
+        upgraded: "friend stranger out",
+        changes: &[
+            ("ufw route allow to any port 80 proto tcp", "friend stranger direct out"),
+            ("ufw route delete allow to any port 80 proto tcp", "out"),
+            ("ufw disable; iptables -P FORWARD DROP", "friend stranger banned out"),
+        ],
         must_be_first: false,
     });
 }
@@ -43,6 +53,8 @@ fn ufw_with_an_allow_list() {
         cnm: "friend out",
         reference: "friend out",
         netavark: "friend",
+        upgraded: "friend out",
+        changes: &[("iptables -A FORWARD -i wg0 -j ACCEPT; ufw reload", "friend out"), ("ufw --force delete 1", "out")],
         must_be_first: false,
     });
 }
@@ -56,6 +68,8 @@ fn firewalld() {
         cnm: all,
         reference: all,
         netavark: all,
+        upgraded: all,
+        changes: &[],
         must_be_first: true,
     });
 }
@@ -63,14 +77,58 @@ fn firewalld() {
 #[test]
 fn fail2ban() {
     let others = "friend stranger direct out";
-    assert_row(&Row { start: start_fail2ban, cnm: others, reference: others, netavark: others, must_be_first: false });
+    assert_row(&Row {
+        start: start_fail2ban,
+        cnm: others,
+        reference: others,
+        netavark: others,
+        upgraded: others,
+        changes: &[
+            ("iptables -P FORWARD DROP", "friend stranger out"),
+            ("iptables -F f2b-web", "friend stranger banned out"),
+        ],
+        must_be_first: false,
+    });
 }
 
 #[test]
 fn nftables_conf() {
     let start =
         |host: &Machine| load(host, &format!("chain forward {{ {} ip saddr {BANNED} drop; }}", base("forward")));
-    assert_row(&Row { start, cnm: "friend stranger out", reference: "", netavark: "", must_be_first: false });
+    assert_row(&Row {
+        start,
+        cnm: "friend stranger out",
+        reference: "",
+        netavark: "",
+        upgraded: "friend stranger out",
+        changes: &[
+            ("nft add rule inet filter forward ip saddr 198.51.100.30 drop", "friend out"),
+            ("nft 'add rule inet filter forward reject; add rule inet filter forward accept'", "friend out"),
+            ("nft flush chain inet filter forward", "friend stranger banned out"),
+        ],
+        must_be_first: false,
+    });
+}
+
+/// The default of iptables-services. wg-quick appends a rule to it.
+#[test]
+fn iptables_with_a_final_reject() {
+    assert_row(&Row {
+        start: |host| {
+            host.run(&format!("iptables -A FORWARD -s {BANNED} -j DROP"));
+            host.run("iptables -A FORWARD -j REJECT --reject-with icmp-host-prohibited");
+            None
+        },
+        cnm: "friend stranger out",
+        reference: "out",
+        netavark: "",
+        upgraded: "friend stranger out",
+        changes: &[
+            ("iptables -A FORWARD -i wg0 -j ACCEPT", "friend stranger out"),
+            ("iptables -D FORWARD -s 198.51.100.66 -j DROP", "friend stranger banned out"),
+        ],
+        must_be_first: false,
+    });
 }
 
 #[test]
@@ -79,7 +137,15 @@ fn kill_switch() {
         let chain = |hook| format!("chain {hook} {{ {} oifname {{ lo, wg0 }} accept; }}\n", base(hook));
         load(host, &(chain("output") + &chain("forward")))
     };
-    assert_row(&Row { start, cnm: "", reference: "", netavark: "", must_be_first: false });
+    assert_row(&Row {
+        start,
+        cnm: "",
+        reference: "",
+        netavark: "",
+        upgraded: "",
+        changes: &[("nft 'flush chain inet filter forward; add rule inet filter forward reject'", "")],
+        must_be_first: false,
+    });
 }
 
 fn base(hook: &str) -> String {
@@ -118,6 +184,8 @@ fn start_fail2ban(host: &Machine) -> Option<Firewalld> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Implementation {
     Cnm,
+    /// 0.3.0 connects the container, and the version under test takes it over.
+    Upgraded,
     Reference,
     Netavark,
 }
@@ -126,13 +194,13 @@ enum Implementation {
 #[track_caller]
 fn assert_row(row: &Row) {
     use Implementation::*;
-    let cases = [(Cnm, row.cnm), (Reference, row.reference), (Netavark, row.netavark)];
+    let cases = [(Cnm, row.cnm), (Upgraded, row.upgraded), (Reference, row.reference), (Netavark, row.netavark)];
     let differences: Vec<String> = thread::scope(|scope| {
         let all = cases.into_iter().flat_map(|(implementation, expected)| {
             [true, false].map(|is_first| {
                 scope.spawn(move || {
                     let found = observe(row, implementation, is_first);
-                    let loses_out = row.must_be_first && !is_first && implementation != Cnm;
+                    let loses_out = row.must_be_first && !is_first && matches!(implementation, Reference | Netavark);
                     let expected = if loses_out { expected.trim_end_matches(" out") } else { expected };
                     (found != expected).then(|| format!("{implementation:?}, firewall first: {is_first}: {found:?}"))
                 })
@@ -143,7 +211,7 @@ fn assert_row(row: &Row) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// The connections that work.
+/// The connections that work. With cnm behind a firewall that was started first, it also checks the row's changes.
 fn observe(row: &Row, implementation: Implementation, is_firewall_first: bool) -> String {
     let host = Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]);
     let (outside, _server) = outside_with_routes(&host);
@@ -157,19 +225,42 @@ fn observe(row: &Row, implementation: Implementation, is_firewall_first: bool) -
     let _watcher = (implementation == Implementation::Cnm).then(|| Watcher::start(&host, "/run/conf"));
     let _later = (!is_firewall_first).then(|| (row.start)(&host));
     if implementation == Implementation::Cnm {
-        eventually("the watcher has followed the firewall", || {
-            let text = host.try_cnm(&[("CNI_PATH", host.plugins().directory())], "repair --dry-run").expect_success();
-            if text.contains("1 connection is intact") { Ok(()) } else { Err(text) }
-        });
+        wait_for_watcher(&host);
+    }
+    if implementation == Implementation::Upgraded {
+        let _ = host.try_cnm(&[("CNI_PATH", host.plugins().directory())], "upgrade").expect_success();
     }
 
-    let questions: [(&str, &Namespace, &str, u16); 5] = [
+    let questions: Questions<'_> = [
         ("friend", &friend, UPLINK[0], 8080),
         ("stranger", &stranger, UPLINK[0], 8080),
         ("banned", &banned, UPLINK[0], 8080),
         ("direct", &stranger, CONTAINER, 80),
         ("out", &container, OUTSIDE[0], 80),
     ];
+    let working = ask_all(questions);
+    if implementation == Implementation::Cnm && is_firewall_first {
+        for (command, expected) in row.changes {
+            let _ = host.try_shell(command).expect_success();
+            wait_for_watcher(&host);
+            assert_eq!(ask_all(questions), *expected, "after {command}");
+        }
+    }
+    working
+}
+
+fn wait_for_watcher(host: &Machine) {
+    eventually("the watcher has followed the firewall", || {
+        let text = host.try_cnm(&[("CNI_PATH", host.plugins().directory())], "repair --dry-run").expect_success();
+        if text.contains("1 connection is intact") { Ok(()) } else { Err(text) }
+    });
+}
+
+/// Name, client, address and port of each connection.
+type Questions<'a> = [(&'a str, &'a Namespace, &'a str, u16); 5];
+
+/// The names of the connections that work.
+fn ask_all(questions: Questions<'_>) -> String {
     thread::scope(|scope| {
         let asked = questions.map(|(name, from, address, port)| {
             let target = (address.parse::<std::net::IpAddr>().expect("an address"), port).into();
@@ -223,7 +314,17 @@ fn connect(host: &Machine, implementation: Implementation, container: &Sandbox) 
         "/run/conf/podman.conflist",
         json!({"cniVersion": "0.4.0", "name": "podman", "plugins": plugins}).to_string(),
     );
-    let path = if implementation == Implementation::Cnm { host.plugins().directory() } else { "/usr/lib/cni" };
+    let path = match implementation {
+        Implementation::Cnm => host.plugins().directory(),
+        Implementation::Upgraded => {
+            Plugins::released("6aecbf49").copy_to(host, "/run/old");
+            for plugin in ["bridge", "host-local", "portmap", "firewall"] {
+                host.run(&format!("ln /run/old/cnm-plugins /run/old/{plugin}"));
+            }
+            "/run/old"
+        }
+        Implementation::Reference | Implementation::Netavark => "/usr/lib/cni",
+    };
     let port = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
     let environment = [("NETCONFPATH", "/run/conf"), ("CNI_PATH", path)];
     let _ = host.try_cnm(&environment, &format!("connect podman web --cap {port}")).expect_success();

@@ -64,7 +64,7 @@ impl Neighbour for Ufw {
     }
 
     fn start(stage: &Stage<'_>) -> Self {
-        for command in ["allow 22/tcp", "--force enable"] {
+        for command in ["allow 22/tcp", "route allow to any port 80", "--force enable"] {
             stage.host.run(&format!("ufw {command}"));
         }
         Self

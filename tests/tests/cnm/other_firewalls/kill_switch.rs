@@ -3,6 +3,7 @@
 use cnm_tests::{OUTSIDE, Watcher, eventually};
 use serde_json::json;
 
+use super::SETTINGS;
 use crate::repair::{NEW_FIREWALL, PUBLISHED, connect};
 use crate::test_host::TestHost;
 
@@ -64,6 +65,30 @@ fn a_chain_with_rules_of_its_own_gets_a_warning() {
     let text = status.error_text();
     assert!(status.status.success(), "{text}");
     assert_eq!(text.matches("warning: chain forward of table inet filter drops").count(), 1, "{text}");
+}
+
+#[test]
+fn a_hardened_server_is_reported_and_needs_one_line_that_survives_a_reload() {
+    let host = host_with_network();
+    let _outside = host.outside();
+    let load_firewall = || {
+        host.run(&format!("{NEW_FIREWALL} ; flush table inet filter ; {}", OUTPUTS[0]));
+        for rule in ["ct state invalid drop", "ct state established,related counter accept", "tcp dport 25 reject"] {
+            host.run(&format!("nft add rule inet filter forward {rule}"));
+        }
+    };
+    load_firewall();
+    let container = connect(&host, "one", 8080);
+    let text = host.cnm("upgrade");
+    assert!(text.contains("the containers of web are cut off") && !text.contains("intact"), "{text}");
+    assert_eq!(host.run_cnm("status").status.code(), Some(1));
+
+    host.write_file(SETTINGS, &text[text.find('{').unwrap()..=text.find('}').unwrap()]);
+    let watcher = Watcher::start(&host, "/run/conf");
+    container.assert_reaches(OUTSIDE[0]);
+    load_firewall();
+    watcher.wait_for("nft deleted firewall rules");
+    container.assert_reaches(OUTSIDE[0]);
 }
 
 #[test]

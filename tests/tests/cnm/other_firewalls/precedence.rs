@@ -1,94 +1,9 @@
 //! The explicit rules of other firewalls decide before the accept rules of cnm.
 
-use cnm_tests::{EchoServer, OUTSIDE, Sandbox, UPLINK, Watcher, eventually};
-use serde_json::{Value, json};
+use cnm_tests::{OUTSIDE, UPLINK, Watcher, eventually};
+use serde_json::json;
 
-use crate::repair::{NEW_FIREWALL, connect};
-use crate::test_host::TestHost;
-
-/// A second address of the machine outside, which the rules ban.
-const BANNED: &str = "198.51.100.66";
-
-/// A firewall with a chain for forwarded packets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Firewall {
-    Iptables,
-    Legacy,
-    Nftables,
-}
-
-/// A host with the network `web`, and a machine outside.
-struct Site {
-    firewall: Firewall,
-    outside: Sandbox,
-    host: TestHost,
-}
-
-impl Site {
-    /// `plugin` has keys of the plugin `firewall`.
-    fn new(firewall: Firewall, mut plugin: Value) -> Self {
-        let host = TestHost::new();
-        if firewall == Firewall::Legacy {
-            host.use_legacy_iptables();
-        }
-        let outside = host.outside();
-        outside.run(&format!("ip addr add {BANNED}/24 dev eth0"));
-
-        plugin["type"] = "firewall".into();
-        let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
-        let bridge = json!({"type": "bridge", "isDefaultGateway": true, "ipMasq": true, "ipam": ipam});
-        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
-        host.add_network("web", "1.0.0", json!([bridge, portmap, plugin]));
-        Self { firewall, outside, host }
-    }
-
-    /// Each firewall with each backend that writes other rules to it.
-    fn all() -> impl Iterator<Item = Self> {
-        use Firewall::*;
-        let all = [(Iptables, ""), (Iptables, "iptables"), (Legacy, ""), (Legacy, "iptables"), (Nftables, "")];
-        all.into_iter().map(|(firewall, backend)| Self::new(firewall, json!({"backend": backend})))
-    }
-
-    fn run(&self, iptables: &str, nft: &str) {
-        match self.firewall {
-            Firewall::Nftables => self.host.run(&format!("nft {nft}")),
-            Firewall::Iptables | Firewall::Legacy => self.host.run(&format!("iptables {iptables}")),
-        };
-    }
-
-    fn drop_by_policy(&self) {
-        self.run("-P FORWARD DROP", NEW_FIREWALL.trim_start_matches("nft "));
-    }
-
-    /// Appends a rule for the banned address. It rejects, so the tests need not wait.
-    fn ban(&self) {
-        self.run(
-            &format!("-A FORWARD -s {BANNED} -j REJECT"),
-            &format!("add rule inet filter forward ip saddr {BANNED} reject"),
-        );
-    }
-
-    fn start(&self, name: &str, port: u16) -> (EchoServer, Sandbox) {
-        let container = connect(&self.host, name, port);
-        (container.echo_on(80), container)
-    }
-
-    fn is_open_to(&self, client: &str) -> bool {
-        self.outside.run(&format!("ip route replace {}/32 dev eth0 src {client}", UPLINK[0]));
-        self.outside.query_tcp((UPLINK[0], 8080)).is_some()
-    }
-
-    #[track_caller]
-    fn assert_only_the_ban_holds(&self, when: &str) {
-        let found = [OUTSIDE[0], BANNED].map(|client| self.is_open_to(client));
-        assert_eq!(found, [true, false], "{:?}, {when}:\n{}", self.firewall, self.rules());
-        self.host.cnm("check web one");
-    }
-
-    fn rules(&self) -> String {
-        self.host.run("iptables-save") + &self.host.run("nft list ruleset")
-    }
-}
+use super::{BANNED, Firewall, Site};
 
 #[test]
 fn a_rule_decides_first_if_it_was_added_before_after_or_before_a_repair() {
@@ -162,12 +77,23 @@ fn logging_and_refusing_at_the_end_are_the_default() {
         let rules = site.rules();
         let own = rules.find("-j CNM-INBOUND").or_else(|| rules.find("\"cnm accept"));
         assert!(own.unwrap() < rules.find("limit").unwrap(), "accepted packets are not logged as refused:\n{rules}");
+    }
+}
 
-        // A refusal that is not the last rule is explicit.
-        site.run("-I FORWARD 2 -j REJECT", "insert rule inet filter forward reject");
-        site.host.cnm("repair");
-        assert!(!site.is_open_to(OUTSIDE[0]), "{}", site.rules());
-        assert_eq!(site.host.cnm_json("status")["droppingChains"][0]["closed"], json!(["8080/tcp"]));
+#[test]
+fn a_rule_after_the_final_rejection_changes_nothing() {
+    for site in Site::all() {
+        site.drop_by_policy();
+        site.ban();
+        site.run("-A FORWARD -j REJECT", "add rule inet filter forward reject with icmp type host-prohibited");
+        let _container = site.start("one", 8080);
+        site.run("-A FORWARD -i wg0 -j ACCEPT", "add rule inet filter forward iifname wg0 accept");
+        site.run("-A FORWARD -p tcp -j DROP", "add rule inet filter forward meta l4proto tcp drop");
+        site.assert_only_the_ban_holds("appended");
+
+        site.host.cnm("disconnect web one");
+        site.host.cnm("connect web one -p 8080:80");
+        site.assert_only_the_ban_holds("connected after the rules were appended");
     }
 }
 
@@ -217,46 +143,6 @@ fn status_and_upgrade_name_the_ports_that_are_open_against_a_default_of_drop() {
             let text = site.host.cnm(command);
             assert!(text.contains("refuses the client: 8080/tcp") && text.contains("acceptPublishedPorts"), "{text}");
         }
-    }
-}
-
-/// The chains have the names that ufw gives them. The comparison with the reference plugins runs the real one.
-#[test]
-fn an_allow_list_of_ufw_keeps_others_out_of_its_port() {
-    for site in Site::all().filter(|site| site.firewall != Firewall::Nftables) {
-        site.drop_by_policy();
-        for rule in [
-            "-N ufw-before-forward",
-            "-N ufw-user-forward",
-            "-N ufw-reject-forward",
-            "-A ufw-before-forward -j ufw-user-forward",
-            "-A ufw-reject-forward -j REJECT",
-            "-A FORWARD -j ufw-before-forward",
-            "-A FORWARD -j ufw-reject-forward",
-        ] {
-            site.run(rule, "");
-        }
-        let allow =
-            |ports| format!("-A ufw-user-forward -s {} -p tcp -m multiport --dports {ports} -j ACCEPT", OUTSIDE[0]);
-        site.run(&allow("22,6000:6007"), "");
-        let _container = site.start("one", 8080);
-        assert!(site.is_open_to(BANNED), "other ports stay open:\n{}", site.rules());
-        site.host.cnm("check web one");
-
-        site.run(&allow("70:90"), "");
-        site.host.cnm("repair");
-        site.assert_only_the_ban_holds("allow-list");
-        assert_eq!(site.host.cnm_json("status")["droppingChains"][0]["closed"], json!(["8080/tcp"]));
-
-        site.run("-F ufw-user-forward", "");
-        site.host.cnm("repair");
-        assert!(site.is_open_to(BANNED), "{}", site.rules());
-
-        // A list of IPv6 clients has no IPv4 client.
-        site.host.run("ip6tables -N ufw6-user-forward");
-        site.host.run(&format!("ip6tables -A ufw6-user-forward -s {} -p tcp --dport 80 -j ACCEPT", OUTSIDE[1]));
-        site.host.cnm("repair");
-        assert!(!site.is_open_to(BANNED), "{}", site.rules());
     }
 }
 

@@ -1,0 +1,118 @@
+//! An upgrade opens no port, and closes none in silence. Needs the binaries of releases.
+
+use cnm_tests::{EchoServer, OUTSIDE, Plugins, Sandbox};
+use serde_json::json;
+
+use super::{BANNED, Firewall, SETTINGS, Site};
+
+const V0_2_0: &str = "a10c115d";
+const V0_3_0: &str = "6aecbf49";
+
+/// Connects a container by the plugins of a release. Its ports 80 and 443 are published as 8080 and 8443.
+fn start_with(site: &Site, commit: &str) -> (EchoServer, Sandbox) {
+    let plugins = Plugins::released(commit);
+    let container = site.host.sandbox("one");
+    let connected = site.host.run_cnm_with(&["connect", "web", "one", "-p", "8080:80", "-p", "8443:443"], |command| {
+        command.env("CNI_PATH", plugins.directory());
+    });
+    let _ = connected.expect_success();
+    (container.echo_on(80), container)
+}
+
+#[test]
+fn a_host_with_ufw_and_no_allow_list_gets_the_setting_once() {
+    for commit in [V0_2_0, V0_3_0] {
+        for site in Site::with_iptables() {
+            site.enable_ufw();
+            site.run("-A ufw-user-forward -i wg0 -o uplink -j ACCEPT", "");
+            let _old = start_with(&site, commit);
+            if commit == V0_3_0 {
+                // The new watcher can be faster than the package's script.
+                site.host.cnm("repair");
+                site.assert_port_is("open", "before cnm upgrade");
+            }
+            let text = site.host.cnm("upgrade");
+            assert!(text.contains("published ports stay open"), "{text}");
+            site.assert_port_is("open", "upgraded");
+
+            site.host.run(&format!("rm {SETTINGS}"));
+            site.host.cnm("upgrade --from 0.3.0");
+            site.assert_port_is("closed", "the administrator has removed the setting");
+        }
+    }
+}
+
+#[test]
+fn a_host_with_an_allow_list_is_told_which_ports_close() {
+    for site in Site::with_iptables() {
+        site.enable_ufw();
+        site.allow_one_client(80);
+        let _old = start_with(&site, V0_3_0);
+        site.host.cnm("repair");
+        site.assert_only_the_ban_holds("before cnm upgrade");
+
+        let text = site.host.cnm("upgrade");
+        let expected = "closed now: 8443/tcp. To open them:\n  ufw route allow to any port 443 proto tcp\n";
+        assert!(text.contains(expected) && !text.contains("port 80 "), "{text}");
+        site.assert_only_the_ban_holds("upgraded");
+        assert_eq!(site.host.read_file(SETTINGS), None);
+    }
+}
+
+#[test]
+fn without_containers_the_previous_version_and_the_rules_decide() {
+    for (from, rule, gets_setting) in [
+        ("0.3.0-1", "-p tcp --dport 80", true),
+        ("0.4.0-1", "-p tcp --dport 80", false),
+        ("0.3.0-1", "-s 192.0.2.0/24 -p tcp --dport 80", false),
+        ("0.3.0-1", "-s 192.0.2.0/24 -o nomad", false),
+        ("0.3.0-1", "-s 192.0.2.0/24 -d 172.26.64.0/20", false),
+    ] {
+        let site = Site::new(Firewall::Iptables, json!({}));
+        site.enable_ufw();
+        site.run(&format!("-A ufw-user-forward {rule} -j ACCEPT"), "");
+        site.host.cnm(&format!("upgrade --from {from}"));
+        assert_eq!(site.host.read_file(SETTINGS).is_some(), gets_setting, "{from}: {rule}");
+    }
+}
+
+#[test]
+fn install_finds_the_previous_version() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    let install = "install /run/i/cni --bin-dir /run/i/bin --driver-dir /run/i/drivers --unit-dir /run/i/units";
+    site.enable_ufw();
+    site.host.cnm(install);
+    site.host.cnm(install);
+    assert_eq!(site.host.read_file(SETTINGS), None);
+
+    site.host.run(&format!("{} {install}", Plugins::released(V0_3_0).program("cnm").display()));
+    site.host.cnm(install);
+    let _container = site.start("one", 8080);
+    site.assert_port_is("open", "upgraded");
+}
+
+#[test]
+fn ufw_decides_if_it_is_enabled_after_the_upgrade() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    site.drop_by_policy();
+    let _old = start_with(&site, V0_3_0);
+    site.host.cnm("upgrade");
+    site.enable_ufw();
+    site.host.cnm("upgrade");
+    site.assert_port_is("closed", "second upgrade");
+}
+
+#[test]
+fn the_key_that_had_no_effect_with_a_gateway_mode_closes_ports_aloud() {
+    for site in Site::all() {
+        site.set_key(0, "gatewayModeIPv4", "nat");
+        site.set_for_network(Some(false));
+        site.reject_by_default();
+        let (_server, container) = start_with(&site, V0_3_0);
+        assert!(site.is_open_to(BANNED));
+        let text = site.host.cnm("upgrade");
+        assert!(text.contains("the upgrade has closed") && text.contains("8080/tcp, 8443/tcp"), "{text}");
+        site.assert_port_is("closed", "upgraded");
+        container.assert_reaches(OUTSIDE[0]);
+    }
+}
