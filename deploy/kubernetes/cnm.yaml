@@ -81,7 +81,7 @@ spec:
 
       initContainers:
       - name: install
-        image: localhost/cnm:0.3.0
+        image: localhost/cnm:0.4.0
         args: [install, /opt/cni/bin]
         securityContext:
           readOnlyRootFilesystem: true
@@ -92,7 +92,7 @@ spec:
 
       containers:
       - name: agent
-        image: localhost/cnm:0.3.0
+        image: localhost/cnm:0.4.0
         args: [run]
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.

@@ -254,7 +254,7 @@ mod released {
 
     #[test]
     fn files_that_older_versions_have_saved_are_replaced_too() {
-        for commit in ["1d1cf5d", "22bfaad", "a10c115d"] {
+        for commit in ["1d1cf5d", "22bfaad", "a10c115d", "6aecbf49"] {
             let (host, outside) = new_host("nftables");
             let (plugins, _old) = (Plugins::released(commit), host.sandbox("old"));
             let ports = [8080, 18080].map(|port| json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"}));

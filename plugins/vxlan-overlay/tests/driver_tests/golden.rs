@@ -101,7 +101,16 @@ fn request_and_responses_are_those_of_agent_protocol() {
 
 #[test]
 fn the_request_has_the_keys_of_a10c115d() {
-    let released = include_str!("check-a10c115d.json");
+    assert_request_is_written_as_read(include_str!("check-a10c115d.json"));
+}
+
+#[test]
+fn the_request_has_the_keys_of_6aecbf49() {
+    assert_request_is_written_as_read(include_str!("check-6aecbf49.json"));
+}
+
+#[track_caller]
+fn assert_request_is_written_as_read(released: &str) {
     let expected: serde_json::Value = serde_json::from_str(released).unwrap();
     assert_eq!(serde_json::to_value(serde_json::from_str::<Request>(released).unwrap()).unwrap(), expected);
 }

@@ -106,11 +106,16 @@ fn an_upgrade_from_a10c115d_replaces_the_daemons_under_systemd() {
     assert_daemons_are_replaced("a10c115d");
 }
 
+#[test]
+fn an_upgrade_from_6aecbf49_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("6aecbf49");
+}
+
 fn assert_daemons_are_replaced(commit: &str) {
     const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
     let host = hosts_with_package().last().expect("Debian 13");
     Plugins::released(commit).copy_to(&host, "/root/old");
-    // Released agents do not signal that they are ready.
+    // Agents before 0.3.0 do not signal that they are ready.
     host.run(&format!("sed -i /^Type=notify/d {UNIT}"));
     host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
     host.run("install -t /usr/lib/cni /root/old/cnm-plugins /root/old/cnm-resolver");

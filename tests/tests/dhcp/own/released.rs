@@ -17,6 +17,11 @@ fn a_lease_of_a10c115d_is_renewed_and_follows_a_new_address() {
     assert_lease_is_taken_over("a10c115d");
 }
 
+#[test]
+fn a_lease_of_6aecbf49_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("6aecbf49");
+}
+
 fn assert_lease_is_taken_over(commit: &str) {
     let site = Scripted::new();
     site.server.change(|server| server.set_seconds(T1, 5));

@@ -28,13 +28,28 @@ fn containers_of_a10c115d_stay_connected() {
 }
 
 #[test]
+fn containers_of_6aecbf49_stay_connected() {
+    assert_upgrade(&Plugins::released("6aecbf49"), &all_networks(), &[]);
+}
+
+#[test]
 fn install_replaces_the_daemons_of_a10c115d() {
     super::daemons::assert_daemons_are_replaced(&Plugins::released("a10c115d"));
 }
 
 #[test]
+fn install_replaces_the_daemons_of_6aecbf49() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("6aecbf49"));
+}
+
+#[test]
 fn the_installation_of_a10c115d_goes_back_to_it() {
     super::daemons::assert_goes_back_to(&Plugins::released("a10c115d"));
+}
+
+#[test]
+fn the_installation_of_6aecbf49_goes_back_to_it() {
+    super::daemons::assert_goes_back_to(&Plugins::released("6aecbf49"));
 }
 
 #[test]
@@ -78,6 +93,11 @@ fn overlays_of_22bfaad_work_before_and_after_the_agent_is_restarted() {
 #[test]
 fn overlays_of_a10c115d_work_before_and_after_the_agent_is_restarted() {
     assert_overlays_work("a10c115d");
+}
+
+#[test]
+fn overlays_of_6aecbf49_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("6aecbf49");
 }
 
 fn assert_overlays_work(commit: &str) {

@@ -10,7 +10,7 @@ use super::{Container, Network, assert_finds, query, start_dnsmasq};
 
 #[test]
 fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
-    for commit in ["1d1cf5d", "22bfaad", "a10c115d"] {
+    for commit in ["1d1cf5d", "22bfaad", "a10c115d", "6aecbf49"] {
         let (host, web, released) = (Host::new(), Network::new("web", 1), Plugins::released(commit));
         let sandbox = host.sandbox("old");
         let attached = host.call("ADD", &web.bridge, &sandbox).with_plugins(&released).run().result();

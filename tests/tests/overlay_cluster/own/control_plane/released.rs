@@ -34,6 +34,11 @@ fn an_agent_of_a10c115d_shares_ports_with_a_new_one() {
     assert_ports_are_shared("a10c115d");
 }
 
+#[test]
+fn an_agent_of_6aecbf49_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("6aecbf49");
+}
+
 fn assert_ports_are_shared(commit: &str) {
     let mut service = Service::with_hosts(2);
     service.start(1, "new");
@@ -54,9 +59,9 @@ fn assert_ports_are_shared(commit: &str) {
 
 #[test]
 fn thousands_of_aliases_hide_no_container_from_released_agents() {
-    let mut fabric = Fabric::<Agents>::with_hosts(5);
+    let mut fabric = Fabric::<Agents>::with_hosts(6);
     let containers = fabric.attach_everywhere();
-    for (host, version) in [(3, "22bfaad"), (4, "1d1cf5d"), (5, "a10c115d")] {
+    for (host, version) in [(3, "22bfaad"), (4, "1d1cf5d"), (5, "a10c115d"), (6, "6aecbf49")] {
         fabric.plane.restart_with(fabric.cluster.host(host), &Plugins::released(version));
     }
     assert_aliases_hide_no_container(&fabric, &containers[0]);

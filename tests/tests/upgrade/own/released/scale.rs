@@ -28,7 +28,8 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
     eprintln!("OVERLAY_SEED={seed}");
     let mut random = Random(seed);
-    let (releases, new) = (["1d1cf5d", "22bfaad", "a10c115d"].map(Plugins::released), Plugins::under_test());
+    let releases = ["1d1cf5d", "22bfaad", "a10c115d", "6aecbf49"].map(Plugins::released);
+    let new = Plugins::under_test();
     let cluster = Cluster::build_with_plugins(Plan::hosts(MOST_HOSTS).switched(), new.clone());
     let mut agents = Agents::configure(&cluster);
     let seeds = [1, 2].map(|host| cluster.host(host).vtep(Family::V4).to_string());
