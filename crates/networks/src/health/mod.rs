@@ -3,6 +3,7 @@
 mod cluster;
 mod containers;
 mod daemons;
+mod docker_policy;
 mod findings;
 mod pod_network;
 mod routes;
@@ -100,6 +101,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     }
     report.daemons.extend(daemons::examine(findings, &shared_overlay::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
+    docker_policy::examine(findings);
     containers::examine_ports(findings, runtime, &attachments, None);
     for network in progress::count("network", &networks) {
         let name = &network.name;

@@ -1,0 +1,59 @@
+//! Whether Docker's own containers lack the protection of the policy of `FORWARD`.
+
+use std::path::Path;
+
+use cni::Error;
+use system::programs;
+
+use super::findings::{Findings, Problem};
+
+/// The directory that Docker's daemon creates when it starts.
+const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
+
+/// Warns if Docker relies on the policy of `FORWARD`, and has not set it. It is no problem, because an administrator
+/// may want that, or have another firewall.
+pub(super) fn examine(findings: &mut Findings) {
+    if !Path::new(DOCKER_DIRECTORY).exists() {
+        return;
+    }
+
+    let rules = list_filter_rules();
+    if rules.as_deref().is_ok_and(accepts_unpublished_ports) {
+        findings.warnings.push(Problem::new(
+            "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD is \
+             ACCEPT, which Docker keeps if forwarding was enabled before its start",
+            "unless this host is a router, run `iptables -P FORWARD DROP`; for the next boot, add \
+             `ExecStartPre=iptables -w -P FORWARD DROP` to [Service] with `systemctl edit docker`",
+        ));
+    }
+    findings.note("Docker's policy of FORWARD", rules.map(drop));
+}
+
+/// Lists the table `filter` with the variant of iptables that Docker runs.
+fn list_filter_rules() -> Result<String, Error> {
+    let iptables = programs::find("iptables", "iptables")?;
+    Ok(programs::run(&iptables, &["-w", "-S"], "")?)
+}
+
+/// Whether the output of `iptables -S` has a bridge of Docker before version 28, and accepts by default.
+///
+/// Since version 28, the chain `DOCKER` drops packets to unpublished ports, and `FORWARD` has no rule for each bridge.
+fn accepts_unpublished_ports(rules: &str) -> bool {
+    let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
+    let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];
+    let refuses_by_default = rules.lines().any(|rule| refusals.iter().any(|refusal| rule.starts_with(refusal)));
+    has_bridge && !refuses_by_default
+}
+
+#[cfg(test)]
+mod tests {
+    use super::accepts_unpublished_ports;
+
+    #[test]
+    fn a_final_reject_protects_like_the_policy() {
+        let rules = "-P FORWARD ACCEPT\n-A FORWARD -o docker0 -j DOCKER\n";
+        assert!(accepts_unpublished_ports(rules));
+        assert!(!accepts_unpublished_ports(&rules.replace("ACCEPT", "DROP")));
+        assert!(!accepts_unpublished_ports(&format!("{rules}-A FORWARD -j REJECT --reject-with icmp-host-prohibited")));
+    }
+}
