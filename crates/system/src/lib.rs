@@ -7,6 +7,7 @@
 //! | [`grace_period`] | lets a process end before the kernel has freed what it has deleted |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
+//! | [`docker_start`] | whether IPv6 forwarding must wait for Docker |
 //! | [`notify`] | reports to systemd that a daemon is ready |
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
@@ -22,6 +23,7 @@
 
 pub mod coprocess;
 pub mod daemon;
+pub mod docker_start;
 pub mod file;
 pub mod grace_period;
 pub mod lock;

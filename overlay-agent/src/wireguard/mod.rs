@@ -58,7 +58,7 @@ impl Tunnels {
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
         let plan = self.planner.plan(&this, hosts, &peers, age < STALE_TIME, age);
         self.device.change_peers(plan.changes, &peers)?;
-        if plan::is_relay(self.id, hosts) {
+        if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;
         }
 

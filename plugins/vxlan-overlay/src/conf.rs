@@ -47,6 +47,8 @@ pub struct Overlay {
     pub(crate) pod_network: bool,
     /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
     pub(crate) ipv4_only: bool,
+    /// `runtimeConfig.skipIpForward`: the caller enables IPv4 forwarding.
+    pub(crate) skip_ip_forward: bool,
 }
 
 /// Checks that the other keys allow `ingress`. The last ones are whether the host is a gateway, and its subnets.
@@ -175,6 +177,7 @@ impl Overlay {
             ingress,
             pod_network,
             ipv4_only: request.runtime_config()?.map_or(Ok(false), |node| node.flag("ipv4Only"))?,
+            skip_ip_forward: request.runtime_config()?.map_or(Ok(false), |node| node.flag("skipIpForward"))?,
         })
     }
 
@@ -199,6 +202,7 @@ impl Overlay {
             ingress: request.conf().flag("ingress").unwrap_or_default(),
             pod_network: request.conf().flag("podNetwork").unwrap_or_default(),
             ipv4_only: false,
+            skip_ip_forward: false,
         }
     }
 

@@ -159,6 +159,10 @@ the VXLAN device are deleted with the last container.";
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
+        if self.skip_ip_forward {
+            join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
+        }
+
         if self.peers.control_plane().is_some() {
             join.name.clone_from(&self.container_name);
             join.endpoint.push(Resource::BridgeEntries(BridgeEntries {

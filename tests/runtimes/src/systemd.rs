@@ -11,6 +11,8 @@ const PID_FILE: &str = "/run/test-systemd.pid";
 /// the group and `BOOT`.
 const ENTER: &str = r#"
 mount -t cgroup2 cgroup2 /mnt
+# An earlier boot of this machine has left its empty groups.
+test ! -d "/mnt${1:?}" || find "/mnt$1" -depth -type d -delete
 mkdir "/mnt$1"
 echo 0 >"/mnt$1/cgroup.procs"
 umount /mnt

@@ -1,5 +1,6 @@
 //! Tests that take long: `make test` omits them.
 
+mod boot;
 mod endpoint_options;
 mod ingress;
 mod restarts;

@@ -1,5 +1,7 @@
 //! Makes a host without a container take part in an overlay with `ingress` or `podNetwork`.
 
+mod forwarding;
+
 use std::io;
 use std::path::Path;
 
@@ -66,7 +68,7 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// An empty sandbox is connected for a moment. The links and rules stay.
 ///
 /// # Errors
-/// If it cannot be connected. Then nothing is left of it.
+/// If it cannot be connected. Then nothing is left of it. Code 11 if the network must wait for Docker.
 pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     if !network.file.exists() {
@@ -79,6 +81,13 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
+    forwarding::check_docker_has_started(network)?;
+    connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
+    forwarding::enable_ipv4_on_links(network)
+}
+
+/// Connects an empty sandbox to a network, and removes the sandbox again.
+fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachment = empty_sandbox(network);
     let name = attachment.container_id.clone();
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;

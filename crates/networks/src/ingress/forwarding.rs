@@ -1,0 +1,78 @@
+//! Lets a host without containers forward packets, and leaves Docker's firewall as it would be without cnm.
+//!
+//! Docker sets the policy of `FORWARD` to drop only if it finds `net.ipv4.ip_forward` off, and it may start at any
+//! time. The kernel reads only the sysctl `forwarding` of each link, so cnm sets those. IPv6 needs the sysctl of the
+//! whole host, so there cnm waits while Docker starts.
+
+use cni::json::{Json, Node};
+use cni::{Code, Error};
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use linux::Linux;
+use model::errno::ENOENT;
+use model::{Kernel, Netns};
+use serde_json::{Value, json};
+use system::docker_start::must_delay_ipv6_forwarding;
+
+use crate::properties::{has_family, is_internal};
+
+/// Fails if the network would enable IPv6 forwarding while Docker starts. `cnm-ingress.service` and the watcher try
+/// again.
+pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
+    let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
+    if has_ipv6 && must_delay_ipv6_forwarding() {
+        return Err(Error::new(Code::TryAgain, "IPv6 forwarding stays off until docker.service has started")
+            .with_details("otherwise Docker would not set the policy of FORWARD to DROP"));
+    }
+    Ok(())
+}
+
+/// A copy of an overlay's configuration with which `vxlan-overlay` does not set `net.ipv4.ip_forward`.
+pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> Result<NetworkConfig, Error> {
+    let mut document = json!(Json::parse(&network.bytes)?);
+    let path = if document["plugins"].is_array() { "/plugins/0" } else { "" };
+    if let Some(Value::Object(overlay)) = document.pointer_mut(path) {
+        overlay.insert("runtimeConfig".into(), json!({"skipIpForward": true}));
+    }
+
+    let copy = NetworkConfig::from_saved(document.to_string().as_bytes(), &runtime.config_dir)?;
+    Ok(NetworkConfig { plugins: copy.plugins, bytes: copy.bytes, ..network.clone() })
+}
+
+/// Enables IPv4 forwarding on all present and future links, if the host is the network's gateway.
+pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error> {
+    let conf = Node::root(&network.main_plugin().conf);
+    let is_gateway = conf.flag("isGateway")? || conf.flag("isDefaultGateway")?;
+    if !is_gateway || is_internal(network) || !has_family(network, false) {
+        return Ok(());
+    }
+
+    // Enable it only once: an administrator may have disabled it for single links since.
+    let host = &mut Linux::open(None)?;
+    if is_enabled(host, "all")? || (is_enabled(host, "default")? && is_enabled(host, "lo")?) {
+        return Ok(());
+    }
+
+    enable(host, "default")?;
+    for link in host.select_links(&|link| link.name != "lo")? {
+        enable(host, &link.name)?;
+    }
+    // `lo` is last, so its value shows that all links are done.
+    enable(host, "lo")
+}
+
+fn is_enabled(host: &mut Linux, link: &str) -> Result<bool, Error> {
+    Ok(host.sysctl(Netns::Host, &sysctl_key(link))?.as_deref() == Some("1"))
+}
+
+fn enable(host: &mut Linux, link: &str) -> Result<(), Error> {
+    match host.set_sysctl(Netns::Host, &sysctl_key(link), "1") {
+        // Ignore ENOENT: the link was deleted meanwhile, or has no IPv4.
+        Err(error) if error.errno == ENOENT => Ok(()),
+        result => Ok(result?),
+    }
+}
+
+fn sysctl_key(link: &str) -> String {
+    format!("net/ipv4/conf/{link}/forwarding")
+}

@@ -1,0 +1,45 @@
+//! Whether Docker is about to decide on the policy of its chain `FORWARD` for IPv6.
+
+use std::fs;
+
+use crate::daemon::has_systemd;
+use crate::programs::systemctl;
+
+/// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
+///
+/// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. The order of units cannot
+/// ensure that, because Docker needs `overlay-agent` and the network driver while it starts.
+#[must_use]
+pub fn must_delay_ipv6_forwarding() -> bool {
+    let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");
+    if !is_off || !has_systemd() {
+        return false;
+    }
+
+    systemctl(&["show", "--property=ActiveState,Job", "docker.service"]).is_ok_and(|output| is_starting(&output))
+}
+
+/// Whether the output of `systemctl show` is that of a unit which starts.
+///
+/// A unit that waits for others is inactive, but has a job. Between two attempts, it is activating without a job.
+fn is_starting(properties: &str) -> bool {
+    properties.lines().any(|line| match line.split_once('=') {
+        Some(("ActiveState", state)) => state == "activating",
+        Some(("Job", id)) => !id.is_empty(),
+        _ => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_starting;
+
+    #[test]
+    fn a_unit_starts_while_it_has_a_job_or_is_activating() {
+        assert!(is_starting("ActiveState=inactive\nJob=87\n"));
+        assert!(is_starting("ActiveState=activating\nJob=\n"));
+        for state in ["active", "inactive", "failed"] {
+            assert!(!is_starting(&format!("ActiveState={state}\nJob=\n")), "{state}");
+        }
+    }
+}
