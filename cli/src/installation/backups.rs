@@ -7,14 +7,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cni::Error;
+use libcni::plugin_choice::UNIQUE_PLUGIN;
 use networks::repair::adopt::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;
 
 use super::transaction::{Content, Transaction, failed, parent};
-
-/// A plugin that no other project has.
-const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 
 /// The path of a plugin's backup.
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {

@@ -17,9 +17,9 @@ use crate::published_ports::CurrentNetworks;
 /// What is known about the plugins during one command, and their processes.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// The configuration keys, by the type of the plugin.
-    pub(crate) keys: HashMap<String, Option<Vec<String>>>,
     pub(crate) networks: CurrentNetworks,
+    /// The configuration keys, by the plugin's binary.
+    pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
     /// `None` if the plugin has to be executed for each call.
     processes: HashMap<PathBuf, Option<Coprocess>>,
 }

@@ -179,6 +179,9 @@ pub fn attach(
     attachment: &Attachment,
     has_interface: bool,
 ) -> Result<Object, Error> {
+    let runtime = &runtime.for_network(network);
+    runtime.refuse_ignored_keys(network)?;
+
     let chain = PluginChain::new(runtime, network, attachment)?;
     // If the process is killed during ADD, DEL finds the attachment by this file. It must not find an interface that
     // belongs to something else.
@@ -206,6 +209,7 @@ pub fn attach(
 /// All errors of the plugins. Then the file is kept, so that DEL can be repeated.
 pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let network = network_of(runtime, attachment)?;
+    let runtime = &runtime.for_detaching(&network, attachment);
     let chain = PluginChain::new(runtime, &network, attachment)?;
     let errors = chain.del(&network.plugins, chain.saved_result().as_ref());
     if errors.is_empty() {

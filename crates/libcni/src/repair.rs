@@ -66,6 +66,7 @@ pub fn repair(
     };
 
     let mut network = network_of(runtime, attachment)?;
+    let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
     if report.not_checked.is_some() {
         return Ok(report);

@@ -145,12 +145,13 @@ impl Runtime {
 
     /// The configuration keys that a plugin supports, or `None` if it does not list them. The reference plugins do not.
     pub fn keys_of(&self, kind: &str) -> Option<Vec<String>> {
-        let Some(mut batch) = self.batch() else { return self.ask_for_keys(kind) };
-        batch.keys.entry(kind.to_owned()).or_insert_with(|| self.ask_for_keys(kind)).clone()
+        self.keys_of_program(&delegate::find(&self.path, kind).ok()?)
     }
 
-    fn ask_for_keys(&self, kind: &str) -> Option<Vec<String>> {
-        delegate::ask_for_keys(&delegate::find(&self.path, kind).ok()?)
+    /// The configuration keys that a plugin's binary supports, or `None` if it does not list them.
+    pub(crate) fn keys_of_program(&self, program: &Path) -> Option<Vec<String>> {
+        let Some(mut batch) = self.batch() else { return delegate::ask_for_keys(program) };
+        batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
     /// Gives a saved configuration the [current value](crate::published_ports) of `acceptPublishedPorts`.

@@ -24,6 +24,7 @@ mod output;
 mod overlay;
 mod overlay_example;
 mod ownership;
+mod plugin_choice;
 mod prune;
 mod prune_other_runtimes;
 mod prune_without_configuration;

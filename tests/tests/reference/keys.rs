@@ -108,7 +108,7 @@ pub(crate) fn compare(reference: &Plugins) {
 /// The names of JSON keys in a Go program. It has them as text because the decoder reads them while it runs:
 /// `json:"mtu,omitempty"`. What follows the comma stays, since it tells apart keys of different types.
 #[track_caller]
-fn names_in(program: &Path) -> BTreeSet<String> {
+pub(crate) fn names_in(program: &Path) -> BTreeSet<String> {
     const START: &[u8] = b"json:\"";
     let bytes = fs::read(program).unwrap_or_else(|error| panic!("read {}: {error}", program.display()));
     let starts = bytes.windows(START.len()).enumerate().filter(|(_, window)| *window == START);

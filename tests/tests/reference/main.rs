@@ -6,6 +6,7 @@ mod differences;
 mod keys;
 mod macvlan;
 mod newest;
+mod own_keys;
 mod portmap;
 mod ptp;
 mod sbr;

@@ -76,7 +76,7 @@ pub fn connect(
     network.known_version()?;
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
-    unknown_keys::warn(runtime, &network);
+    unknown_keys::warn(&runtime.for_network(&network), &network);
     target.check_container()?;
 
     let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_PREFIX, String::as_str);
@@ -346,7 +346,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool
     let mut network = network_of(runtime, &attachment)?;
     runtime.update_published_ports(&mut network);
     let located = attachment.with_netns(&Locator::default().path(&attachment));
-    let is_checked = PluginChain::new(runtime, &network, &located)?.check()?;
+    let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     if is_checked
         && let Some(order) = GatewayOrder::of(&attachment, &attachments)
         && let Some(difference) = order.find_difference()?

@@ -11,7 +11,7 @@ use libcni::runtime::Runtime;
 use linux::Linux;
 
 use super::findings::{Findings, Problem, and_others};
-use super::routes;
+use super::{ignored_keys, routes};
 use crate::held_ports::{self, HeldPort};
 use crate::repair::{Outcome, repair_attachments};
 
@@ -57,6 +57,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
+    ignored_keys::examine_containers(findings, runtime, &running);
     routes::examine(findings, network, &others);
     unchecked
 }

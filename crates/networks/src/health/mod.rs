@@ -5,6 +5,7 @@ mod containers;
 mod daemons;
 mod docker_policy;
 mod findings;
+mod ignored_keys;
 mod pod_network;
 mod routes;
 
@@ -147,6 +148,7 @@ fn examine_readiness(findings: &mut Findings, runtime: &Runtime, network: &Netwo
         return Ok(false);
     }
 
+    ignored_keys::examine_plugins(findings, runtime, network);
     let has_status = readiness::status(runtime, network)?;
     if has_status {
         findings.note(NEXT_START, Ok(()));

@@ -107,6 +107,7 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     let Some(driver) = network.plugins.first().filter(|_| has_ingress(network)) else { return };
     let mut request = driver.request(network);
     request["cniVersion"] = Version::V1_1_0.as_str().into();
+    let runtime = &runtime.for_network(network);
     // Ignore the result: it says whether another container could start.
     let _ = runtime.call(Command::Status.as_str(), driver, &request, &ContainerVariables::default());
 }

@@ -35,6 +35,8 @@ pub fn status(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error>
 /// # Errors
 /// The error of the first plugin that is not ready.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+    let runtime = &runtime.for_network(network);
+    runtime.refuse_ignored_keys(network)?;
     unknown_keys::warn(runtime, network);
     if network.known_version()? >= Version::V1_1_0 {
         require_root()?;

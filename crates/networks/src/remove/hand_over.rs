@@ -16,6 +16,7 @@ use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::container;
 use libcni::endpoint::{LinkState, Locator, recorded_veths};
 use libcni::metadata::Origin;
+use libcni::own_keys::{self, OwnKey};
 use libcni::plugin_chain::{PluginChain, network_of};
 use libcni::runtime::Runtime;
 use linux::Linux;
@@ -26,30 +27,6 @@ use serde_json::Value;
 use system::programs::is_own_binary;
 
 use crate::store;
-
-/// The keys that the reference plugins ignore, by plugin.
-const OWN_KEYS: [(&str, &[&str]); 7] = [
-    (
-        "bridge",
-        &[
-            "internal",
-            "icc",
-            "gatewayModeIPv4",
-            "gatewayModeIPv6",
-            "outboundAddressIPv4",
-            "outboundAddressIPv6",
-            "trustedInterfaces",
-            "unmanaged",
-            "vrf",
-        ],
-    ),
-    ("firewall", &["acceptPublishedPorts"]),
-    ("host-local", &["auxiliaryAddresses"]),
-    ("ipvlan", &["flag"]),
-    ("macvlan", &["bclim", "internal", "hostAccess", "hostAddress"]),
-    ("portmap", &["defaultHostIP", "ingress"]),
-    ("tuning", &["unreachable"]),
-];
 
 /// What [`hand_over`] has done and found.
 #[derive(Debug, Default, Serialize)]
@@ -282,14 +259,8 @@ fn find_successor(path: &str, leaving: Option<&Path>, kind: &str) -> Successor {
 
 /// Names the keys of a plugin's configuration that the reference plugin ignores, if it has some.
 fn describe_own_keys(kind: &str, conf: &Node<'_>) -> Option<String> {
-    let keys = own_keys(kind, conf);
-    (!keys.is_empty()).then(|| format!("the reference plugin {kind} ignores {}", keys.join(", ")))
-}
-
-/// The keys of a plugin's configuration that only cnm has.
-fn own_keys(kind: &str, conf: &Node<'_>) -> Vec<&'static str> {
-    let keys = OWN_KEYS.iter().filter(|(plugin, _)| *plugin == kind).flat_map(|(_, keys)| keys.iter().copied());
-    keys.filter(|key| conf.get(key).is_ok_and(|value| value.is_some())).collect()
+    let keys = own_keys::of_plugin(kind, conf);
+    (!keys.is_empty()).then(|| format!("the reference plugin {kind} ignores {}", own_keys::join_names(&keys)))
 }
 
 /// Adds the masquerading rules of the reference plugins, whose DEL fails without them.
@@ -297,7 +268,7 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
     let (conf, owner) = (Node::root(&driver.conf), attachment.owner());
     let is_of_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
     // The additional rules would override these keys.
-    let overrides = own_keys(&driver.kind, &conf).into_iter().any(|key| {
+    let overrides = own_keys::of_plugin(&driver.kind, &conf).iter().map(|key| key.name).any(|key| {
         key.starts_with("outboundAddress")
             || (key.starts_with("gatewayMode")
                 && !conf.text(key).is_ok_and(|mode| mode.is_none_or(|mode| mode.starts_with("nat"))))
@@ -319,8 +290,8 @@ fn convert_ports(
     program: &Path,
     attachment: &Attachment,
 ) -> Result<(), Error> {
-    if let Some(key) = own_keys(&portmap.kind, &Node::root(&portmap.conf)).first() {
-        return Err(Error::config(format!("without {key}, they would be published at other addresses")));
+    if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.kind, &Node::root(&portmap.conf)).first() {
+        return Err(Error::config(format!("without {name}, they would be published at other addresses")));
     }
 
     add_by_successor(runtime, network, portmap, program, attachment)?;

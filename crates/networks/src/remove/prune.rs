@@ -257,23 +257,24 @@ impl<'a> Pruner<'a> {
             );
         }
 
+        let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let kind = &plugin.kind;
             // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins
             // of cnm, but not those of others.
-            if network.disable_gc && !self.runtime.is_own_plugin(kind) {
+            if network.disable_gc && !runtime.is_own_plugin(kind) {
                 notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
-            let Ok(Some(mut request)) = request_of_1_1_0(self.runtime, network, plugin) else {
+            let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
                 notes.push(format!("{kind} has not cleaned up: that needs plugins for CNI 1.1.0"));
                 continue;
             };
             // The specification has the first key. libcni also sends the second one since 1.2.3.
             request["cni.dev/valid-attachments"] = json!(valid);
             request["cni.dev/attachments"] = json!(valid);
-            match self.runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
+            match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
                 Ok(_) => report.called.push(kind.clone()),
                 Err(error) => errors.push(error),
             }

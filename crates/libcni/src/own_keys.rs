@@ -1,0 +1,104 @@
+//! The configuration keys that only cnm's plugins have. Other projects' plugins of the same names ignore them, without
+//! an error.
+
+use cni::json::{Json, Node};
+
+use self::Purpose::{Feature, Safety};
+use crate::configuration::{NetworkConfig, Plugin};
+
+/// What is lost if a plugin ignores a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A limit on who reaches a container, or whom the container reaches.
+    Safety,
+    /// Any other behaviour.
+    Feature,
+}
+
+/// A key that only cnm's plugin has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnKey {
+    /// The type of the plugin.
+    pub plugin: &'static str,
+    /// The name of the key.
+    pub name: &'static str,
+    /// What is lost if the key is ignored.
+    pub purpose: Purpose,
+    /// The value with which cnm's plugin behaves like the other project's plugin.
+    neutral: Option<&'static str>,
+}
+
+/// All keys that only cnm's plugins have. `tests/tests/reference/own_keys.rs` fails if a key is missing.
+const OWN_KEYS: &[OwnKey] = &[
+    OwnKey::new("bridge", "internal", Safety).unless("false"),
+    OwnKey::new("bridge", "icc", Safety).unless("true"),
+    OwnKey::new("bridge", "gatewayModeIPv4", Safety),
+    OwnKey::new("bridge", "gatewayModeIPv6", Safety),
+    OwnKey::new("bridge", "outboundAddressIPv4", Feature),
+    OwnKey::new("bridge", "outboundAddressIPv6", Feature),
+    OwnKey::new("bridge", "trustedInterfaces", Feature),
+    OwnKey::new("bridge", "unmanaged", Feature).unless("false"),
+    OwnKey::new("bridge", "vrf", Safety),
+    OwnKey::new("dnsname", "internal", Safety).unless("false"),
+    OwnKey::new("firewall", "acceptPublishedPorts", Safety),
+    OwnKey::new("host-local", "auxiliaryAddresses", Feature),
+    OwnKey::new("ipvlan", "flag", Safety).unless("bridge"),
+    // The reference plugins ipvlan and macvlan would connect the container to the LAN of the default route.
+    OwnKey::new("ipvlan", "parent", Safety),
+    OwnKey::new("macvlan", "parent", Safety),
+    OwnKey::new("macvlan", "bclim", Feature),
+    OwnKey::new("macvlan", "internal", Safety).unless("false"),
+    OwnKey::new("macvlan", "hostAccess", Feature).unless("false"),
+    OwnKey::new("macvlan", "hostAddress", Feature),
+    OwnKey::new("portmap", "defaultHostIP", Safety),
+    OwnKey::new("portmap", "ingress", Feature).unless("false"),
+    OwnKey::new("tuning", "unreachable", Safety),
+];
+
+impl OwnKey {
+    const fn new(plugin: &'static str, name: &'static str, purpose: Purpose) -> Self {
+        Self { plugin, name, purpose, neutral: None }
+    }
+
+    /// Sets the value with which the key does not need cnm's plugin.
+    const fn unless(self, neutral: &'static str) -> Self {
+        Self { neutral: Some(neutral), ..self }
+    }
+
+    /// Whether a plugin's configuration has the key, with a value that needs cnm's plugin.
+    fn is_used_in(&self, conf: &Node<'_>) -> bool {
+        let Ok(Some(node)) = conf.get(self.name) else { return false };
+        match node.value() {
+            Json::Null => false,
+            Json::Bool(flag) => self.neutral != Some(&flag.to_string()),
+            Json::Number(_) => true,
+            Json::String(string) => !string.is_empty() && self.neutral != Some(string),
+            Json::Array(items) => !items.is_empty(),
+            Json::Object(members) => !members.is_empty(),
+        }
+    }
+}
+
+/// The keys that only cnm has in the configuration of the plugin `kind`.
+pub fn of_plugin(kind: &str, conf: &Node<'_>) -> Vec<OwnKey> {
+    OWN_KEYS.iter().filter(|key| key.plugin == kind && key.is_used_in(conf)).copied().collect()
+}
+
+/// The keys that only cnm has in the configurations of a network's plugins and IPAM plugins.
+pub fn of_network(network: &NetworkConfig) -> Vec<OwnKey> {
+    let mut keys = Vec::new();
+    for plugin in &network.plugins {
+        keys.extend(of_plugin(&plugin.kind, &Node::root(&plugin.conf)));
+    }
+    for ipam in network.plugins.iter().filter_map(Plugin::ipam) {
+        if let Ok(Some(kind)) = ipam.text("type") {
+            keys.extend(of_plugin(kind, &ipam));
+        }
+    }
+    keys
+}
+
+/// The names of keys, separated by commas.
+pub fn join_names(keys: &[OwnKey]) -> String {
+    Vec::from_iter(keys.iter().map(|key| key.name)).join(", ")
+}

@@ -1,0 +1,138 @@
+//! Chooses between cnm's plugins and other projects' plugins of the same names.
+//!
+//! The first plugin in `CNI_PATH` is executed, except for a network that needs cnm: an overlay, or a network with a
+//! [key that only cnm has](own_keys).
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use cni::Error;
+use plugin::delegate;
+use system::file::copy_identity;
+
+use crate::cache::Attachment;
+use crate::configuration::NetworkConfig;
+use crate::endpoint::{LinkState, Locator};
+use crate::own_keys::{self, OwnKey};
+use crate::runtime::Runtime;
+
+/// A plugin that no other project has.
+pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
+
+/// Another project's plugin, and the keys of a network that it would ignore.
+#[derive(Debug)]
+pub struct IgnoredKeys {
+    /// The plugin's binary.
+    pub program: PathBuf,
+    /// At least one key.
+    pub keys: Vec<OwnKey>,
+}
+
+impl fmt::Display for IgnoredKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is not cnm's plugin, and ignores {}", self.program.display(), own_keys::join_names(&self.keys))
+    }
+}
+
+impl Runtime {
+    /// The runtime that calls a network's plugins. If the network needs cnm, the directory of cnm's plugins comes
+    /// before the directories that would hide them. Drivers find their IPAM plugin in the same `CNI_PATH`.
+    pub fn for_network(&self, network: &NetworkConfig) -> Cow<'_, Self> {
+        let Some(path) = self.reorder_path(network) else { return Cow::Borrowed(self) };
+        let mut runtime = self.clone();
+        runtime.path = path;
+        Cow::Owned(runtime)
+    }
+
+    /// The runtime that disconnects a container. If another project's plugins have connected it, they get the DEL,
+    /// because they have not created the rules that the configuration describes.
+    pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
+        let runtime = self.for_network(network);
+        if runtime.path != self.path && has_foreign_link(&Locator::default(), attachment) {
+            return Cow::Borrowed(self);
+        }
+        runtime
+    }
+
+    /// The `CNI_PATH` of [`Runtime::for_network`]. `None` if no other order is needed, or none would help.
+    fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
+        let mut kinds: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
+        if network.main_plugin().kind == UNIQUE_PLUGIN {
+            kinds.insert(UNIQUE_PLUGIN);
+        }
+        if kinds.is_empty() {
+            return None;
+        }
+
+        let mut directories: Vec<&str> = self.path.split(':').filter(|directory| !directory.is_empty()).collect();
+        let own_index = directories
+            .iter()
+            .position(|directory| kinds.iter().all(|kind| self.is_own_program(&Path::new(directory).join(kind))))?;
+
+        if let Some(ipam) = network.ipam()
+            && let Ok(Some(kind)) = ipam.text("type")
+        {
+            kinds.insert(kind);
+        }
+        let hiding_index = directories[..own_index]
+            .iter()
+            .position(|directory| kinds.iter().any(|kind| Path::new(directory).join(kind).is_file()))?;
+
+        let own_directory = directories.remove(own_index);
+        directories.insert(hiding_index, own_directory);
+        Some(directories.join(":"))
+    }
+
+    /// The keys of a network that the first plugins in `CNI_PATH` would ignore.
+    pub fn find_ignored_keys(&self, network: &NetworkConfig) -> Vec<IgnoredKeys> {
+        let mut ignored = Vec::new();
+        for keys in own_keys::of_network(network).chunk_by(|key, next| key.plugin == next.plugin) {
+            if let Some(program) = self.find_foreign_plugin(keys[0].plugin) {
+                ignored.push(IgnoredKeys { program, keys: keys.to_vec() });
+            }
+        }
+        ignored
+    }
+
+    /// Checks that the first plugins in `CNI_PATH` ignore no key of a network.
+    ///
+    /// # Errors
+    /// Code 999, as for a missing plugin: the configuration is valid.
+    pub fn refuse_ignored_keys(&self, network: &NetworkConfig) -> Result<(), Error> {
+        let ignored: Vec<String> = self.find_ignored_keys(network).iter().map(ToString::to_string).collect();
+        if ignored.is_empty() {
+            return Ok(());
+        }
+
+        let mut advice = format!(
+            "run `cnm install`, add the directory of cnm's plugins to CNI_PATH, or do without the keys in network {}",
+            network.name
+        );
+        if network.file.is_file() {
+            advice += &format!(" ({})", network.file.display());
+        }
+        Err(Error::internal(ignored.join("; ")).with_details(advice))
+    }
+
+    /// The first plugin of this type in `CNI_PATH`, if it is another project's plugin.
+    pub fn find_foreign_plugin(&self, kind: &str) -> Option<PathBuf> {
+        delegate::find(&self.path, kind).ok().filter(|program| !self.is_own_program(program))
+    }
+
+    /// Whether a file is one of cnm's plugins.
+    fn is_own_program(&self, program: &Path) -> bool {
+        let Ok(metadata) = program.metadata() else { return false };
+        // The plugins of an installation are copies or links of one binary. Comparing them saves ADD a child process.
+        let unique = program.with_file_name(UNIQUE_PLUGIN).metadata();
+        let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
+        is_copy || self.keys_of_program(program).is_some()
+    }
+}
+
+/// Whether an attachment's link exists, and another project's driver has created it.
+pub fn has_foreign_link(locator: &Locator, attachment: &Attachment) -> bool {
+    let endpoint = locator.locate(attachment);
+    endpoint.link_state == LinkState::Foreign && endpoint.link.is_some()
+}

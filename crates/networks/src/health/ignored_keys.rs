@@ -1,0 +1,63 @@
+//! Whether another project's plugin has ignored a key that only cnm has, or would ignore it.
+
+use cni::Error;
+use cni::json::Node;
+use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
+use libcni::container::describe;
+use libcni::endpoint::Locator;
+use libcni::metadata::Origin;
+use libcni::own_keys::{self, Purpose};
+use libcni::plugin_chain::network_of;
+use libcni::plugin_choice::has_foreign_link;
+use libcni::runtime::Runtime;
+
+use super::findings::{Findings, Problem, and_others};
+
+/// Adds the keys that are lost if a container runtime reads a network's file, and executes the first plugins in
+/// `CNI_PATH`.
+pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) {
+    // Only cnm's drivers connect to the networks of podman and Docker. The runtime of a network that has no file here
+    // may have its own directory of plugins.
+    if network.is_of_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
+        return;
+    }
+
+    for ignored in runtime.find_ignored_keys(network) {
+        let msg = format!("{ignored} when a container runtime executes it for {}", network.file.display());
+        let advice = "replace it with cnm's plugin, or delete it and point the runtime to cnm's plugins";
+        let problem = Problem::in_network(&network.name, Error::config(msg).with_details(advice));
+        if ignored.keys.iter().any(|key| key.purpose == Purpose::Safety) {
+            findings.problems.push(problem);
+        } else {
+            findings.warnings.push(problem);
+        }
+    }
+}
+
+/// Adds the `running` containers of a network whose driver has ignored a key for safety.
+pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[Attachment]) {
+    let locator = Locator::default();
+    let mut exposed = Vec::new();
+    for attachment in running {
+        let Ok(network) = network_of(runtime, attachment) else { continue };
+        let driver = network.main_plugin();
+        let mut keys = own_keys::of_plugin(&driver.kind, &Node::root(&driver.conf));
+        keys.retain(|key| key.purpose == Purpose::Safety);
+        if !keys.is_empty() && has_foreign_link(&locator, attachment) {
+            exposed.push((attachment, keys));
+        }
+    }
+
+    let Some((attachment, keys)) = exposed.first() else { return };
+    let verb = if exposed.len() == 1 { "is" } else { "are" };
+    let msg = format!(
+        "{}{} {verb} not isolated: another project's plugin {} has ignored {}",
+        describe(attachment),
+        and_others(exposed.len()),
+        keys[0].plugin,
+        own_keys::join_names(keys)
+    );
+    let advice = "stop and start each container; if the problem stays, point its runtime to cnm's plugins";
+    findings.problems.push(Problem::in_network(&attachment.network, Error::config(msg).with_details(advice)));
+}
