@@ -10,7 +10,7 @@ use system::lock::lock_endpoint;
 
 use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
+use crate::endpoint::{DRIVERS_WITH_LINK, LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::published_ports::{Certainty, FIREWALL};
 use crate::runtime::Runtime;
@@ -68,6 +68,10 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
+    // Only the DEL of cnm's driver removes what was restored while the runtime was disconnecting the container.
+    if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
+        report.not_checked = Some("another project's plugin will disconnect it".into());
+    }
     if report.not_checked.is_some() {
         return Ok(report);
     }
@@ -139,6 +143,12 @@ fn is_intact_with_any_setting(chain: &PluginChain<'_>, firewall: &Plugin, reques
         request[ACCEPT_PUBLISHED_PORTS] = value.into();
         chain.send(Command::Check.as_str(), firewall, &request).is_ok()
     })
+}
+
+/// Whether another project's plugin has the place of cnm's driver. A plugin like flannel does not: it calls a driver.
+fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
+    let kind = network.main_plugin().kind.as_str();
+    DRIVERS_WITH_LINK.contains(&kind) && runtime.find_foreign_plugin(kind).is_some()
 }
 
 /// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.

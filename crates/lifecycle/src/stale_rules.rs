@@ -39,14 +39,34 @@ pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleUse
     delete(kernel, Untraceable::OfOwnNetworks)
 }
 
+/// Deletes the stale rules of the selected users, and returns these users.
+///
+/// # Errors
+/// When the rules or the links cannot be read, or a rule cannot be deleted.
+pub fn delete_selected_stale_rules(
+    kernel: &mut dyn LockableKernel,
+    is_selected: &dyn Fn(&RuleUserId) -> bool,
+) -> Result<Vec<RuleUserId>, Error> {
+    delete_selected(kernel, Untraceable::OfOwnNetworks, is_selected)
+}
+
 pub(crate) fn delete(kernel: &mut dyn LockableKernel, untraceable: Untraceable) -> Result<Vec<RuleUserId>, Error> {
-    if find(kernel, untraceable)?.is_empty() {
+    delete_selected(kernel, untraceable, &|_| true)
+}
+
+fn delete_selected(
+    kernel: &mut dyn LockableKernel,
+    untraceable: Untraceable,
+    is_selected: &dyn Fn(&RuleUserId) -> bool,
+) -> Result<Vec<RuleUserId>, Error> {
+    if !find(kernel, untraceable)?.iter().any(is_selected) {
         return Ok(Vec::new());
     }
 
     // ADD creates its link first, and its rules under the host lock. So it is either seen, or comes later.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    let stale = find(lock.kernel(), untraceable)?;
+    let mut stale = find(lock.kernel(), untraceable)?;
+    stale.retain(is_selected);
     let mut failures = Failures::default();
     failures.add(lock.kernel().firewall().remove_users(&stale));
     drop(lock);

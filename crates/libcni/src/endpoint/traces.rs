@@ -9,7 +9,7 @@ use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
 use crate::cache::Attachment;
 
 /// The drivers that always create a link, whether they are those of cnm or the reference plugins.
-const DRIVERS_WITH_LINK: [&str; 9] =
+pub(crate) const DRIVERS_WITH_LINK: [&str; 9] =
     ["bridge", "dummy", "host-device", "ipvlan", "macvlan", "ptp", "tap", "vlan", "vxlan-overlay"];
 /// The drivers that never do.
 const DRIVERS_WITHOUT_LINK: [&str; 3] = ["host", "loopback", "none"];

@@ -15,7 +15,7 @@ use crate::daemon_socket::Listener;
 /// If the rules or the links cannot be read or changed.
 pub fn repair(dry_run: bool) -> Result<Vec<String>, Error> {
     if !dry_run {
-        return Ok(accept_advertisements()?.into_iter().chain(delete_stale_rules()?).collect());
+        return Ok(accept_advertisements()?.into_iter().chain(delete_stale_rules(&|_| true)?).collect());
     }
     let uplinks =
         find_uplinks_without_advertisements()?.map(|names| format!("{names} would accept router advertisements"));
@@ -28,13 +28,13 @@ pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
     Ok(describe(&lifecycle::find_stale_rules(&mut Linux::open(None)?)?))
 }
 
-/// Deletes stale firewall rules. Returns a sentence if there were some.
-pub(crate) fn delete_stale_rules() -> Result<Option<String>, Error> {
+/// Deletes the stale firewall rules of the selected users. Returns a sentence if there were some.
+pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleUserId) -> bool) -> Result<Option<String>, Error> {
     // A running resolver replaces its table itself.
     if matches!(Listener::at(&dns::Directory::unlocked().socket()), Listener::Absent) {
         GatewayRedirection::delete()?;
     }
-    let users = lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
+    let users = lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, is_selected)?;
     Ok(describe(&users).map(|users| format!("deleted stale firewall rules: {users}")))
 }
 

@@ -5,6 +5,7 @@
 
 mod events;
 mod failures;
+mod foreign_rules;
 mod polled;
 mod round;
 mod schedule;

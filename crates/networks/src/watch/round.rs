@@ -15,6 +15,7 @@ use system::log;
 
 use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
 use super::failures::{Failures, Subject};
+use super::foreign_rules::is_foreign;
 use crate::ingress;
 use crate::repair::{Outcome, follow_podman, host, repair_attachments};
 
@@ -65,7 +66,7 @@ impl Round<'_> {
         }
         // CHECK accepts everything while the tables are those of an earlier version, also if a file has loaded them.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
-        match upgraded.and_then(|()| host::delete_stale_rules()) {
+        match upgraded.and_then(|()| host::delete_stale_rules(&|user| !is_foreign(&self.runtime, user))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
             Err(error) => log::error(format!("cannot delete stale firewall rules: {}", one_line(&[error]))),
         }

@@ -1,5 +1,6 @@
 //! Repair, `prune`, `rm`, `upgrade` and `status` change only what cnm has created, and find containers by the kernel.
 
+mod handed_over;
 mod identity;
 mod other_programs;
 
