@@ -30,6 +30,8 @@ pub(crate) struct ForwardAccept {
     pub(crate) inbound: InboundConnections,
     /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. `None`: yes, except by ufw's `FORWARD`.
     pub(crate) accepts_published: Option<bool>,
+    /// The chains that would record `acceptPublishedPorts` for the subnet, each with its value.
+    pub(crate) setting_chains: Vec<(String, bool)>,
     /// In iptables, packets from the subnet and responses are accepted before the host's rules, as by the reference
     /// plugin.
     pub(crate) is_first: bool,
@@ -51,7 +53,16 @@ impl ForwardAccept {
     /// `record` is the name of the chain of table `inet cnm` that records who needs the rules.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let (comment, chain) = (format!("{COMMENT_PREFIX}{record}"), format!("CNM-{}", OwnerTag::short_hash(record)));
-        Self { device, subnet, inbound, accepts_published: None, is_first: true, comment, chain }
+        Self {
+            device,
+            subnet,
+            inbound,
+            accepts_published: None,
+            setting_chains: Vec::new(),
+            is_first: true,
+            comment,
+            chain,
+        }
     }
 
     pub(crate) fn family(&self) -> Family {

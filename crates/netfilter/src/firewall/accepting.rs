@@ -14,7 +14,9 @@ use crate::iptables::programs::{Program, has_legacy_table};
 use crate::iptables::{accept, cni_forward as iptables};
 use crate::nftables::Required;
 use crate::nftables::forward_filter::OWNERS;
-use crate::nftables::forwarding::{ACCEPT_BESIDE_IPTABLES, accepts, owner_element, recorded_settings, records_of};
+use crate::nftables::forwarding::{
+    ACCEPT_BESIDE_IPTABLES, accepts, has_other_setting, owner_element, records_of, setting_questions,
+};
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::{self, Select};
 use crate::wire::{Answer, Nft, Question, Step};
@@ -84,14 +86,6 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Whether another value of `acceptPublishedPorts` is recorded for the network than the intents have.
-    pub(super) fn has_changed_setting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
-        let Some(forwarding) = forwardings(intents).next() else { return Ok(false) };
-        let Some(accept) = Required::beside_iptables(owner, forwarding).accepts().pop() else { return Ok(false) };
-        let Some(nft) = self.nft()? else { return Ok(false) };
-        Ok(recorded_settings(nft, &accept)?.into_iter().any(|value| Some(value) != forwarding.accepts_published))
-    }
-
     /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, which include the driver's.
     pub(super) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
@@ -116,10 +110,12 @@ impl HostFirewall {
             if let Some(nft) = self.nft()? {
                 let required = Required::beside_iptables(owner, forwarding);
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
-                let table = nft.ask(&[ASK_FIREWALLD])?.answers;
+                let accepts = required.accepts();
+                let answers = nft.ask(&[setting_questions(&accepts), vec![ASK_FIREWALLD]].concat())?.answers;
+                self.has_changed_setting |= has_other_setting(&accepts, &answers);
                 self.note(installed);
-                self.restore_in_other_tables(&required.accepts())?;
-                self.plan_zone(&owner.network, intents, &required.accepts(), table.first());
+                self.restore_in_other_tables(&accepts)?;
+                self.plan_zone(&owner.network, intents, &accepts, answers.last());
             }
         }
         Ok(())

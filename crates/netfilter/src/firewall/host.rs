@@ -9,6 +9,7 @@ use crate::firewalld::ZoneMembers;
 use crate::forward_accept::ForwardAccept;
 use crate::iptables::{accept, programs};
 use crate::nftables::definition::INET;
+use crate::nftables::forwarding::has_other_setting;
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::Installed;
 use crate::nftables::{Required, modules, ruleset, upgrade};
@@ -33,6 +34,8 @@ pub struct HostFirewall {
     pub(super) has_met_loaded_rules: bool,
     /// An installation has added users of shared chains.
     pub(super) has_new_users: bool,
+    /// An installation has found another value of `acceptPublishedPorts` than the plugin `firewall` has.
+    pub(super) has_changed_setting: bool,
     pub(super) is_own_address: IsOwnAddress,
     /// Whether firewalld is running, once it was needed.
     pub(super) has_firewalld: Option<bool>,
@@ -62,6 +65,7 @@ impl HostFirewall {
             has_differences: false,
             has_met_loaded_rules: false,
             has_new_users: false,
+            has_changed_setting: false,
             is_own_address,
             has_firewalld: None,
         }
@@ -147,15 +151,16 @@ impl HostFirewall {
             Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
             _ => None,
         });
+        let is_firewall_plugin = admin.is_some();
         let (admin, accepts) = (admin.unwrap_or(ADMIN_CHAIN), required.accepts());
         let mut questions = accept::questions(&accepts);
         if !accepts.is_empty() {
             questions.push(ASK_FIREWALLD);
         }
 
-        let mut firewalld = None;
+        let mut last_answers = Vec::new();
         let mut accept = |nft: &mut Nft, answers: &[Answer]| {
-            firewalld = answers.last().cloned();
+            last_answers = answers.to_vec();
             accept::create(nft, &accepts, answers, admin)
         };
         let nft = self.required_nft()?;
@@ -168,11 +173,12 @@ impl HostFirewall {
 
         let installed = result.map_err(|error| explain(error, nft))?;
         self.note(installed);
+        self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_answers);
         self.restore_in_other_tables(&accepts)?;
         let is_first = installed.has_new_chains || installed.had_loaded_users;
         accept::create_in_legacy(self.required_nft()?, &accepts, admin, is_first)?;
         if !accepts.is_empty() {
-            self.plan_zone(&owner.network, intents, &accepts, firewalld.as_ref());
+            self.plan_zone(&owner.network, intents, &accepts, last_answers.last());
         }
         Ok(())
     }

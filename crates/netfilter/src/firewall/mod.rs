@@ -59,7 +59,7 @@ impl Firewall for HostFirewall {
         // Other calls need not list the users.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let is_unusual = is_conflict || self.has_new_users || self.has_met_loaded_rules || self.has_differences;
-        let is_unusual = is_unusual || self.has_changed_setting(owner, intents)?;
+        let is_unusual = is_unusual || self.has_changed_setting;
         if is_unusual && self.delete_contradicting(owner, intents)? && is_conflict {
             return self.install_intents(owner, intents);
         }

@@ -5,7 +5,7 @@
 
 use model::{Family, KernelError};
 
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept};
+use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
@@ -14,7 +14,7 @@ use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{Match, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
-use crate::nftables::forwarding::with_settings;
+use crate::nftables::forwarding::{setting_questions, with_answered_settings, with_settings};
 use crate::wire::{Answer, Nft, Question, Step};
 
 /// The two rules of a subnet's chain, and the one that jumps to it.
@@ -50,7 +50,8 @@ pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
         let chains = std::iter::once(FORWARD).chain(some.into_iter().map(|accept| accept.chain.as_str()));
         chains.map(move |chain| Question::Chain(nft_table(family, FILTER), chain))
     });
-    questions.collect()
+    let ufw = Question::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
+    setting_questions(accepts).into_iter().chain([ufw]).chain(questions).collect()
 }
 
 /// One sentence for each object that the nf_tables variant lacks.
@@ -62,9 +63,12 @@ pub(crate) fn compare(
     accepts: &[ForwardAccept],
     answers: &[Answer],
 ) -> Result<Vec<String>, KernelError> {
-    let mut states = answers.iter().map(Answer::chain);
+    let mut answers = answers.iter();
+    let accepts = with_answered_settings(nft, accepts, &mut answers)?;
+    let has_ufw = answers.next().map(Answer::exists);
+    let mut states = answers.map(Answer::chain);
     let mut differences = Vec::new();
-    for (family, some) in by_family(&with_settings(nft, accepts)?) {
+    for (family, some) in by_family(&accepts) {
         let state = states.next().flatten();
         let uses = states.by_ref().take(some.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
         if state.is_none() && programs::check(family).is_err() {
@@ -72,7 +76,8 @@ pub(crate) fn compare(
         }
 
         let tables = &mut Tables::Netlink { nft, family };
-        let forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
+        let mut forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
+        forward.has_ufw = has_ufw;
         let found = find_differences(tables, &forward, &some, uses)?.into_iter();
         differences.extend(found.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }

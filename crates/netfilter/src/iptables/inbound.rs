@@ -29,6 +29,8 @@ pub(super) const INBOUND: &str = "CNM-INBOUND";
 pub(crate) struct Forward {
     pub(super) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
+    /// Whether ufw is active, if the caller has asked the kernel already.
+    pub(super) has_ufw: Option<bool>,
 }
 
 /// How the rules differ from the required ones, and the changes that correct it.
@@ -60,7 +62,7 @@ impl Forward {
         let mut list = |chain: &str| Ok(tables.rules(FILTER, chain, &|_| true)?.iter().map(effect).collect());
         let default =
             ChainDefault::find(family, has_policy_drop, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
-        Ok(Self { rules, default })
+        Ok(Self { rules, default, has_ufw: None })
     }
 
     /// The index of the first rule that jumps to a chain.
@@ -85,7 +87,14 @@ impl Forward {
             let chain = chain_of(accept);
             let existing = tables.rules(FILTER, &chain, &|_| true)?;
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
-            if !opens_ports(tables, accept, &existing)? {
+            let has_ufw = self.has_ufw.map_or_else(|| is_ufw_active(tables, accept.family()), Ok)?;
+            let opens_ports = match accept.accepts_published {
+                Some(setting) => setting,
+                // What 0.3.0 has opened stays open until `cnm upgrade` has chosen the host's setting.
+                None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
+                None => true,
+            };
+            if !opens_ports {
                 if !existing.is_empty() {
                     correction.differences.push(format!("{subject} must leave them to the host's firewall"));
                     correction.changes.push(Change::Flush(FILTER, chain));
@@ -157,16 +166,6 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
         Tables::Netlink { nft, .. } => has_chain(&mut Tables::Netlink { nft, family: Family::V4 }),
         Tables::Saved { .. } if family.is_v6() => Iptables::default(Family::V4, None).read(&[FILTER], has_chain),
         Tables::Saved { .. } => has_chain(tables),
-    }
-}
-
-/// Whether cnm accepts the new connections to a subnet, whose chain has the `existing` rules.
-fn opens_ports(tables: &mut Tables<'_>, accept: &ForwardAccept, existing: &[ListedRule]) -> Result<bool, KernelError> {
-    match accept.accepts_published {
-        Some(setting) => Ok(setting),
-        // What 0.3.0 has opened stays open until `cnm upgrade` has chosen the host's setting.
-        None if is_ufw_active(tables, accept.family())? => Ok(!existing.is_empty() && is_settings_upgrade_pending()),
-        None => Ok(true),
     }
 }
 

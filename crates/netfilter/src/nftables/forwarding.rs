@@ -1,5 +1,7 @@
 //! Forwarded packets ([`Intent::Forward`](model::Intent)): ingress policies, and who needs which accept rules.
 
+use std::slice::Iter;
+
 use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
@@ -8,7 +10,7 @@ use crate::firewalld::Member;
 use crate::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, marks, set};
 use crate::nftables::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
-use crate::wire::{DataType, Element, Hook, Key, Nft, Question, Rule, Selector, Set, Verdict};
+use crate::wire::{Answer, DataType, Element, Hook, Key, Nft, Question, Rule, Selector, Set, Verdict};
 
 /// Bridge with an ingress policy -> its chain, for packets from the bridge.
 pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
@@ -87,7 +89,13 @@ pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
+    let mut setting_chains = Vec::new();
+    for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
+        let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
+        setting_chains.extend([(name(OUTBOUND), false), (name(PUBLISHED), true)]);
+    }
     Some(ForwardAccept {
+        setting_chains,
         accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND),
         is_first: chain.arguments != [LAST],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
@@ -97,31 +105,40 @@ pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
 /// Completes accept rules that do not say `acceptPublishedPorts` with the value of their network, or else of the host.
 /// A driver does not get the key of the plugin `firewall`, so it finds the network's value in that plugin's record.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
-    let mut accepts = accepts.to_vec();
-    for accept in accepts.iter_mut().filter(|accept| accept.accepts_published.is_none()) {
-        let of_network = recorded_settings(nft, accept)?.into_iter().min();
-        accept.accepts_published = of_network.or(FirewallSettings::read()?.accepts_published);
-    }
-    Ok(accepts)
+    let answers = nft.ask(&setting_questions(accepts))?.answers;
+    with_answered_settings(nft, accepts, &mut answers.iter())
 }
 
-/// The values of `acceptPublishedPorts` that the plugin `firewall` has recorded for the network of some accept rules.
-pub(crate) fn recorded_settings(nft: &mut Nft, accept: &ForwardAccept) -> Result<Vec<bool>, KernelError> {
-    let mut records = Vec::new();
-    if accept.subnet == ingress_addresses(accept.family()) {
-        // Ingress addresses are not in the network's subnet, which the names of its records contain.
-        records = records_of(nft, accept.device.as_deref())?;
-    } else {
-        for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
-            let chain = SharedChain::of_subnet(kind, accept.device.as_deref().unwrap_or_default(), accept.subnet);
-            records.extend([OUTBOUND, PUBLISHED].map(|argument| chain.clone().with_arguments([argument.to_owned()])));
+/// Asks for the chains that would record `acceptPublishedPorts`.
+pub(crate) fn setting_questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
+    accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Question::Chain(INET, name)).collect()
+}
+
+/// Whether the `answers` to the [`setting_questions`] show another value than the plugin `firewall` has in `accepts`.
+pub(crate) fn has_other_setting(accepts: &[ForwardAccept], answers: &[Answer]) -> bool {
+    let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(answers);
+    chains.any(|((_, value), answer)| answer.exists() && accepts[0].accepts_published != Some(*value))
+}
+
+/// Like [`with_settings`]. It takes the answers to the [`setting_questions`] from `answers`.
+pub(crate) fn with_answered_settings(
+    nft: &mut Nft,
+    incomplete: &[ForwardAccept],
+    answers: &mut Iter<'_, Answer>,
+) -> Result<Vec<ForwardAccept>, KernelError> {
+    let mut complete = incomplete.to_vec();
+    for accept in &mut complete {
+        let existing = accept.setting_chains.iter().zip(answers.by_ref()).filter(|(_, answer)| answer.exists());
+        let mut of_network = existing.map(|((_, value), _)| *value).min();
+        if accept.subnet == ingress_addresses(accept.family()) {
+            // Ingress addresses are not in the network's subnet, which the names of its records contain.
+            let records = accepts(&records_of(nft, accept.device.as_deref())?);
+            of_network = records.iter().filter_map(|record| record.accepts_published).min();
         }
-        let names = Vec::from_iter(records.iter().map(SharedChain::name));
-        let questions = Vec::from_iter(names.iter().map(|name| Question::Chain(INET, name)));
-        let mut answers = nft.ask(&questions)?.answers.into_iter();
-        records.retain(|_| answers.next().is_some_and(|answer| answer.exists()));
+        let of_host = FirewallSettings::read()?.accepts_published;
+        accept.accepts_published = accept.accepts_published.or(of_network).or(of_host);
     }
-    Ok(accepts(&records).iter().filter_map(|record| record.accepts_published).collect())
+    Ok(complete)
 }
 
 /// The existing chains that record accept rules for an interface.
