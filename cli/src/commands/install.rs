@@ -56,7 +56,7 @@ pub(crate) fn install(
         // resolver of its version.
         Item::Binary { source: plugins.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
         Item::Plugins { source: plugins.clone(), directory: &plugin_dir, names: &names },
-        Item::Plugins { source: plugins.with_file_name("cnm"), directory: &driver_dir, names: &driver_names },
+        Item::Drivers { source: plugins.with_file_name("cnm"), directory: &driver_dir, names: &driver_names },
     ];
     for command in COMMANDS {
         // `cargo install` may have put it there, or left out the agent.

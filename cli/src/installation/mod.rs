@@ -27,6 +27,8 @@ const NETWORK_FILES: &str = "/etc/cni/net.d";
 pub(crate) enum Item<'a> {
     /// A copy of a binary for each of several names, which plugins of other projects may have, too.
     Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
+    /// podman's drivers: hard links to one copy of a binary. Other projects' drivers may have the same names.
+    Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
     /// A binary with a name that only cnm uses.
     Binary { source: PathBuf, path: PathBuf },
     /// A text file.
@@ -37,7 +39,7 @@ pub(crate) enum Item<'a> {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
-    /// The files of [`Item::Plugins`].
+    /// The files of [`Item::Plugins`] and [`Item::Drivers`].
     plugins: BTreeSet<PathBuf>,
     /// All other files.
     files: BTreeSet<PathBuf>,
@@ -131,7 +133,9 @@ impl Installation {
         let (mut plugins, mut files) = (Vec::new(), vec![self.record_file.clone()]);
         for item in items {
             match item {
-                Item::Plugins { directory, names, .. } => plugins.extend(names.iter().map(|name| directory.join(name))),
+                Item::Plugins { directory, names, .. } | Item::Drivers { directory, names, .. } => {
+                    plugins.extend(names.iter().map(|name| directory.join(name)));
+                }
                 Item::Binary { path, .. } | Item::Text { path, .. } => files.push(path.clone()),
             }
         }
@@ -224,7 +228,11 @@ impl Item<'_> {
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }
-            Self::Binary { source, path } => transaction.stage(path, Content::Binary(source)),
+            // No symbolic links: `cnm install` and `cnm uninstall` of 0.3.0 would keep them as another project's files.
+            Self::Drivers { source, directory, names } => names
+                .iter()
+                .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),
+            Self::Binary { source, path } => transaction.stage(path, Content::SharedBinary(source)),
             Self::Text { path, text } => transaction.stage(path, Content::Text(text)),
         }
     }

@@ -3,7 +3,7 @@
 //! Everything that needs space is written to a staging directory beside each file first. Then the files are renamed, so
 //! a runtime that starts a plugin gets the old or the new one, and never the error "text file busy".
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -23,6 +23,8 @@ const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 pub(super) enum Content<'a> {
     /// A copy of this binary.
     Binary(&'a Path),
+    /// A copy of this binary, which is a hard link to its other shared copies on the same file system.
+    SharedBinary(&'a Path),
     /// This text.
     Text(&'a str),
     /// It is a hard link to this file.
@@ -47,13 +49,21 @@ pub(super) struct Transaction {
     /// The directories that have a staging directory.
     directories: BTreeSet<PathBuf>,
     created_directories: Vec<PathBuf>,
+    /// The last staged copy of each [`Content::SharedBinary`], by its source.
+    shared_copies: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Transaction {
     /// Commits the files that `stage` names. After a failure, it restores all files and directories.
     pub(super) fn run(stage: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
-        let (staged, directories, created_directories) = Default::default();
-        let mut transaction = Self { time: SystemTime::now(), staged, committed: 0, directories, created_directories };
+        let mut transaction = Self {
+            time: SystemTime::now(),
+            staged: Vec::new(),
+            committed: 0,
+            directories: BTreeSet::new(),
+            created_directories: Vec::new(),
+            shared_copies: BTreeMap::new(),
+        };
         let Err(error) = stage(&mut transaction).and_then(|()| transaction.commit()) else {
             transaction.delete_staging().unwrap_or_else(|error| eprintln!("warning: {error}"));
             return Ok(());
@@ -68,7 +78,9 @@ impl Transaction {
     /// Prepares a file. It changes nothing yet but missing directories.
     pub(super) fn stage(&mut self, path: &Path, content: Content<'_>) -> Result<(), Error> {
         self.try_stage(path, content).map_err(|error| match content {
-            Content::Binary(source) if !source.exists() => failed("read", source, &error),
+            Content::Binary(source) | Content::SharedBinary(source) if !source.exists() => {
+                failed("read", source, &error)
+            }
             _ => failed("install", path, &error),
         })
     }
@@ -86,9 +98,8 @@ impl Transaction {
 
         let (new, old) = (temporary("new"), temporary("old"));
         match content {
-            Content::Binary(source) => {
-                self.write(&new, 0o755, |file| io::copy(&mut File::open(source)?, file).map(drop))
-            }
+            Content::Binary(source) => self.copy_binary(source, &new),
+            Content::SharedBinary(source) => self.share_binary(source, &new),
             Content::Text(text) => self.write(&new, 0o644, |file| file.write_all(text.as_bytes())),
             Content::Link(original) => fs::hard_link(original, &new),
         }?;
@@ -98,6 +109,26 @@ impl Transaction {
         };
         self.staged.push(Staged { path: path.to_owned(), new, old });
         Ok(())
+    }
+
+    fn copy_binary(&self, source: &Path, path: &Path) -> io::Result<()> {
+        self.write(path, 0o755, |file| io::copy(&mut File::open(source)?, file).map(drop))
+    }
+
+    /// Creates a hard link to the staged copy of a binary, or else another copy.
+    fn share_binary(&mut self, source: &Path, path: &Path) -> io::Result<()> {
+        // A file system without hard links returns EPERM or EOPNOTSUPP.
+        const CANNOT_LINK: [ErrorKind; 3] =
+            [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::Unsupported];
+        if let Some(copy) = self.shared_copies.get(source) {
+            match fs::hard_link(copy, path) {
+                Err(error) if CANNOT_LINK.contains(&error.kind()) => {}
+                linked => return linked,
+            }
+        }
+
+        self.shared_copies.insert(source.to_owned(), path.to_owned());
+        self.copy_binary(source, path)
     }
 
     fn write(&self, path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {

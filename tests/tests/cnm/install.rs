@@ -189,6 +189,43 @@ fn with_root_only_files_are_installed_and_removed() {
     host.cnm("disconnect bridge one");
 }
 
+/// How many different files `cnm` and podman's drivers are, below `root`.
+fn count_copies_of_cnm(host: &TestHost, root: &str) -> usize {
+    let mut inodes = BTreeSet::new();
+    for name in ["bin/cnm", "libexec/netavark/cnm-bridge", "libexec/netavark/cnm-macvlan", "libexec/netavark/overlay"] {
+        host.run(&format!("cmp {CNM} {root}/usr/local/{name}"));
+        inodes.insert(host.run(&format!("stat -c %d:%i {root}/usr/local/{name}")));
+    }
+    inodes.len()
+}
+
+#[test]
+fn podmans_drivers_become_links_to_the_command() {
+    let host = host_with_small_plugins();
+    let drivers = "/run/stage/usr/local/libexec/netavark";
+    host.write_file(&format!("{drivers}/overlay"), "another project's driver");
+    let before = list_files(&host, "/run/stage");
+    // 0.3.0 has installed copies.
+    host.run(&format!("cp {CNM} {drivers}/cnm-bridge"));
+
+    for _ in 0..2 {
+        host.run(&format!("{CNM} install --root /run/stage"));
+        assert_eq!(count_copies_of_cnm(&host, "/run/stage"), 1);
+    }
+    assert!(host.run(&format!("{drivers}/overlay info")).contains("api_version"));
+    host.run(&format!("{CNM} uninstall --root /run/stage"));
+    assert_eq!(list_files(&host, "/run/stage"), before);
+}
+
+#[test]
+fn podmans_drivers_share_one_copy_on_another_file_system() {
+    let host = host_with_small_plugins();
+    host.run("mkdir /usr/local/libexec");
+    host.run("mount -t tmpfs tmpfs /usr/local/libexec");
+    host.run(&format!("{CNM} install"));
+    assert_eq!(count_copies_of_cnm(&host, ""), 2);
+}
+
 /// They copy all binaries, which are large without optimisation.
 mod slow {
     use super::*;
