@@ -46,11 +46,13 @@ impl Runtime {
         Cow::Owned(runtime)
     }
 
-    /// The runtime that disconnects a container. If another project's plugins have connected it, they get the DEL,
+    /// The runtime that disconnects a container. If the plugins that hide cnm's have connected it, they get the DEL,
     /// because they have not created the rules that the configuration describes.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
-        if runtime.path != self.path && has_foreign_link(&Locator::default(), attachment) {
+        let driver = network.main_plugin();
+        let is_other_driver = runtime.path != self.path && runtime.find(driver).ok() != self.find(driver).ok();
+        if is_other_driver && has_foreign_link(&Locator::default(), attachment) {
             return Cow::Borrowed(self);
         }
         runtime

@@ -113,7 +113,7 @@ fn an_overlay_gets_no_plugin_of_another_project() {
     host.add_fake_plugin("host-local");
     host.add_fake_plugin("firewall");
     let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
-    let overlay = json!({"type": "vxlan-overlay", "vni": 80, "peers": ["198.51.100.2"], "ipam": ipam});
+    let overlay = json!({"type": "vxlan-overlay", "vni": 80, "peers": ["198.51.100.1", "198.51.100.2"], "ipam": ipam});
     host.add_network("web", "1.1.0", json!([overlay, {"type": "firewall"}]));
     let _one = host.sandbox("one");
 
@@ -121,6 +121,20 @@ fn an_overlay_gets_no_plugin_of_another_project() {
         host.cnm(line);
     }
     assert_eq!(host.plugin_calls(), Vec::<String>::new());
+}
+
+#[test]
+fn a_chained_plugin_of_cnm_gets_its_del_after_another_projects_driver() {
+    let host = host_with_both();
+    host.run("mv /run/plugins/bridge /run/plugins/other");
+    let driver = json!({"type": "other", "ipam": {"type": "host-local", "subnet": "10.80.0.0/24"}});
+    host.add_network("web", "1.0.0", json!([driver, {"type": "tuning", "unreachable": ["10.81.0.0/24"]}]));
+    let one = host.sandbox("one");
+
+    host.cnm("connect web one");
+    assert!(one.run("ip route").contains("unreachable"));
+    host.cnm("disconnect web one");
+    assert_eq!(one.run("ip route"), "");
 }
 
 #[test]
