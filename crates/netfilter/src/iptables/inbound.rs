@@ -159,7 +159,8 @@ pub(super) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
     Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
 }
 
-/// Whether ufw is active in this variant of iptables. With `IPV6=no`, it sets the policy of IPv6 but has no chain there.
+/// Whether ufw is active in this variant of iptables. With `IPV6=no`, it sets the policy of IPv6 but has no chain
+/// there.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
     let has_chain = |tables: &mut Tables<'_>| tables.has_chain(FILTER, UFW_CHAIN);
     match tables {
@@ -180,7 +181,8 @@ pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
     }
 }
 
-/// The rules of a subnet's chain. It also accepts the connections that the subnet opens, unless they are accepted first.
+/// The rules of a subnet's chain. It also accepts the connections that the subnet opens, unless they are accepted
+/// first.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     let inbound = accept_rule(accept, (accept.inbound == InboundConnections::Redirected).then_some(Match::Redirected));
     if accept.is_first {

@@ -71,7 +71,8 @@ impl AllowRule {
     }
 
     /// The destination of the rule as a subnet, if it could belong to containers whose network cnm does not know: the
-    /// host has no such interface or route now, as for the stopped containers of Nomad, or cnm has created the interface.
+    /// host has no such interface or route now, as for the stopped containers of Nomad, or cnm has created the
+    /// interface.
     pub(super) fn possible_subnet(&self, host: &mut dyn Kernel) -> Result<Option<Subnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,

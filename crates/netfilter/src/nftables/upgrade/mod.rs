@@ -109,8 +109,8 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     Ok(outdated.any(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)))
 }
 
-/// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's settings.
-/// The table's comment says it, which the kernel never changes.
+/// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's
+/// settings. The table's comment says it, which the kernel never changes.
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
     let Ok((_, view)) = Nft::open(&[Question::Table(INET)]) else { return false };
