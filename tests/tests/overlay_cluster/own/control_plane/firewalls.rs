@@ -108,7 +108,8 @@ fn accept_published_ports_holds_for_ingress_on_a_host_without_a_container() {
 
     entry.run("iptables -N ufw-user-forward");
     entry.cnm("repair");
-    assert_closed("ufw route allow to any port 80 proto tcp");
+    assert_closed("ufw route allow to any port 80 proto tcp\n  ufw route allow to any port 80 proto udp");
     entry.run("iptables -I FORWARD -p tcp --dport 80 -j ACCEPT");
+    entry.run("iptables -I FORWARD -p udp --dport 80 -j ACCEPT");
     assert_answers(cluster.outside(), port_of(entry), "web");
 }

@@ -92,3 +92,19 @@ fn ports_are_published_at_the_address_of_the_network() {
     drop((server, one));
     podman.remove_container("one");
 }
+
+#[test]
+fn accept_published_ports_of_a_network_wins_against_the_hosts_setting() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    let outside = podman.outside();
+    podman.run("iptables -A FORWARD -j REJECT");
+    for accepts in [true, false] {
+        podman.write_file("/etc/cni/cnm-firewall.json", format!(r#"{{"acceptPublishedPorts": {}}}"#, !accepts));
+        podman.command(&format!("network create -d cnm-bridge -o acceptPublishedPorts={accepts} {accepts}"));
+        let one = podman.run_container("one", &format!("--network {accepts} -p 8080:80"));
+        let server = one.echo_on(80);
+        assert_eq!(outside.query_tcp(("198.51.100.1", 8080)).is_some(), accepts);
+        drop((server, one));
+        podman.remove_container("one");
+    }
+}
