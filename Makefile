@@ -34,7 +34,7 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-files test-slow test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
-.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes
+.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules
 
 ##@ Build
 
@@ -175,6 +175,13 @@ bench: all ## measure all that docs/performance.md shows (root; about 10 minutes
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
 	$(CARGO) build $(LOCKED) --workspace --example bench-podman --example bench-overlay --test overlay_cluster
 	@scripts/bench --endpoints $(ENDPOINTS)
+
+bench-rules: ## measure what each firewall rule costs a new connection to a published port (root; 4 minutes)
+	@scripts/install-packages bench
+	@scripts/install-packages test
+	scripts/debian-root sid
+	scripts/dev-bin $(LOCKED) --workspace --bins --examples
+	@"$(OUT)/debug/examples/bench" --ours "$(DEV_BIN)" --reference "$(OUT)/debian-sid/usr/lib/cni" --only 'cost of each rule'
 
 bench-overlay: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-overlay: all ## measure overlay-agent on 300 simulated hosts, and an overlay beside a plain VXLAN (root; 15 minutes)

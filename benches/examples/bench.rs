@@ -115,7 +115,8 @@ fn main() -> Result<()> {
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);
     }
-    if wanted(rule_costs::CASE) {
+    // It takes several minutes, so it runs only if it is named.
+    if options.only.as_deref() == Some(rule_costs::CASE) {
         print!("{}", rule_costs::run(&options.paths).context(rule_costs::CASE)?);
     }
     if wanted(two_hosts::CASE) {
