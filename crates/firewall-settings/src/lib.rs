@@ -7,6 +7,7 @@
 //! They are not in `cnm.toml`, because the plugins link no TOML parser, and because 0.3.0 refuses unknown keys there.
 
 use std::io::ErrorKind;
+use std::path::Path;
 
 use cni::Error;
 use cni::json::{Json, Node, same_key};
@@ -41,6 +42,9 @@ impl FirewallSettings {
         match text::read(FILE) {
             Ok(text) => {
                 text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound && Path::new(FILE).is_symlink() => {
+                Err(KernelError::other(what(), "it is a symbolic link to a missing file"))
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
                 Ok(Self::default())

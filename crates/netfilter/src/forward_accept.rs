@@ -5,7 +5,7 @@
 //! [default](crate::chain_default) refuses packets.
 
 use ipnet::IpNet;
-use model::{Family, OwnerTag};
+use model::{Family, Intent, OwnerTag};
 
 /// The chain of iptables that every forwarded packet passes.
 pub(crate) const FORWARD: &str = "FORWARD";
@@ -68,4 +68,9 @@ impl ForwardAccept {
     pub(crate) fn family(&self) -> Family {
         Family::of(self.subnet.addr())
     }
+}
+
+/// Whether a plugin's intents need accept rules.
+pub(crate) fn has_accept_rules(intents: &[Intent]) -> bool {
+    intents.iter().any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
 }

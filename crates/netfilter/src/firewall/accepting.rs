@@ -9,7 +9,7 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::firewall::zones;
 use crate::firewalld::{self, Member};
-use crate::forward_accept::ForwardAccept;
+use crate::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::iptables::{accept, cni_forward as iptables};
 use crate::nftables::Required;
@@ -73,10 +73,7 @@ impl HostFirewall {
 
     /// Whether programs read and write the rules in separate steps.
     pub(super) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
-        if !intents
-            .iter()
-            .any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
-        {
+        if !has_accept_rules(intents) {
             return false;
         }
         let intents = self.with_backends(intents);

@@ -1,12 +1,13 @@
 //! The state of [`HostFirewall`], and its nftables part.
 
+use firewall_settings::FirewallSettings;
 use model::errno::{ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner};
 
 use crate::conntrack::IsOwnAddress;
 use crate::firewall::upgrade::upgrade_accepts;
 use crate::firewalld::ZoneMembers;
-use crate::forward_accept::ForwardAccept;
+use crate::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::iptables::{accept, programs};
 use crate::nftables::definition::INET;
 use crate::nftables::forwarding::has_other_setting;
@@ -145,6 +146,10 @@ impl HostFirewall {
         }
         if required.is_empty() {
             return Ok(());
+        }
+
+        if has_accept_rules(intents) && FirewallSettings::read().is_err() {
+            required.remove_accepts();
         }
 
         let admin = intents.iter().find_map(|intent| match intent {

@@ -17,12 +17,14 @@ pub use refusals::{DefaultDropChain, UntouchedChain};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use firewall_settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
     Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleUser, RuleUserId,
 };
 
 use crate::errors::Errors;
+use crate::forward_accept::has_accept_rules;
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::iptables::tables::has_chain;
 use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
@@ -55,6 +57,10 @@ impl Firewall for HostFirewall {
         self.planned_members.clear();
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
+        if has_accept_rules(intents) {
+            // Invalid settings fail only now, so that a repair has restored the rules that isolate the network.
+            FirewallSettings::read()?;
+        }
 
         // Other calls need not list the users.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);

@@ -129,7 +129,9 @@ impl Attachment<'_> {
 
     /// Compares the rules for new connections. Those of earlier versions are searched only if it `may_be_outdated`.
     fn correct_inbound(&self, tables: &mut Tables<'_>, may_be_outdated: bool) -> Result<Correction, KernelError> {
-        let mut accepts_published = self.forwarding.accepts_published.or(FirewallSettings::read()?.accepts_published);
+        // The caller reports invalid settings, after the ingress policy is restored.
+        let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
+        let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         if inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }

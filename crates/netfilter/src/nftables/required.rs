@@ -129,6 +129,13 @@ impl Required {
         forwarding::accepts(&self.chains)
     }
 
+    /// Removes the chains that record accept rules, and their users.
+    pub(crate) fn remove_accepts(&mut self) {
+        for record in self.chains.extract_if(.., |chain| forwarding::accept_of(chain).is_some()) {
+            self.elements.retain(|user| user.target() != Some(&record.name()));
+        }
+    }
+
     /// Removes the rule that needs nftables for bridges. Returns whether there was one.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();

@@ -1,6 +1,6 @@
 //! `acceptPublishedPorts` of the host and of a network, and what happens without it.
 
-use cnm_tests::{OUTSIDE, Watcher, eventually};
+use cnm_tests::{OUTSIDE, UPLINK, Watcher, eventually};
 use serde_json::json;
 
 use super::{BANNED, Firewall, NETWORK, SETTINGS, Site};
@@ -111,6 +111,19 @@ fn a_typing_error_opens_no_port() {
     }
     assert!(!site.is_open_to(BANNED), "{}", site.rules());
     site.host.cnm("disconnect web one");
+}
+
+#[test]
+fn isolation_returns_while_the_settings_are_invalid() {
+    let site = Site::new(Firewall::Nftables, json!({}));
+    site.set_key(0, "gatewayModeIPv4", "nat");
+    let _container = site.start("one", 8080);
+    site.outside.run(&format!("ip route add 10.80.0.0/24 via {}", UPLINK[0]));
+    site.host.write_file(SETTINGS, "{");
+    site.host.run("nft flush ruleset");
+    site.outside.assert_reaches("10.80.0.2");
+    site.host.assert_refuses("repair", SETTINGS);
+    site.outside.assert_cannot_reach("10.80.0.2");
 }
 
 #[test]
