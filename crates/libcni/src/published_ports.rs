@@ -24,9 +24,9 @@ pub fn setting_of(network: &NetworkConfig) -> Option<Json> {
 /// Whether the value in a configuration is the network's current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certainty {
-    /// It is.
+    /// It is from the network's file.
     Current,
-    /// It is a saved value, because the network's file is invalid or being written.
+    /// It is a saved value, because the network's file is missing, invalid or elsewhere.
     MayBeOutdated,
 }
 
@@ -47,7 +47,7 @@ impl CurrentNetworks {
         };
         let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());
         let mut current = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
-        let has_invalid_file = current.is_none() && has_invalid_file(files, &network.name);
+        let certainty = if current.is_some() { Certainty::Current } else { Certainty::MayBeOutdated };
         if current.is_none() {
             let saved = self.saved.entry(network.name.clone());
             let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
@@ -60,15 +60,8 @@ impl CurrentNetworks {
             Some(value) => conf.set(ACCEPT_PUBLISHED_PORTS, value),
             None => conf.remove(ACCEPT_PUBLISHED_PORTS),
         }
-        if has_invalid_file { Certainty::MayBeOutdated } else { Certainty::Current }
+        certainty
     }
-}
-
-/// Whether one of the files that cannot be used has the name of the network.
-fn has_invalid_file(files: &Directory, network: &str) -> bool {
-    let name = format!("\"name\":\"{network}\"");
-    let mut texts = files.invalid_files.iter().filter_map(|(file, _)| system::text::read(file).ok());
-    texts.any(|text| text.replace(char::is_whitespace, "").contains(&name))
 }
 
 /// The configurations in the saved results of a network, the newest first.

@@ -107,13 +107,13 @@ pub fn repair(
         } else if mode == RepairMode::HostOnly {
             continue;
         }
-        // A typing error in the network's file must not bring back a value that the file has replaced.
-        let is_uncertain = plugin.kind == FIREWALL && certainty == Certainty::MayBeOutdated;
-        if is_uncertain && is_intact_with_any_setting(&chain, plugin, &request) {
-            continue;
-        }
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
+        // A broken or missing file must not open the ports that it has closed since the container was started.
+        let is_uncertain = plugin.kind == FIREWALL && certainty == Certainty::MayBeOutdated;
+        if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
+            continue;
+        }
         if mode == RepairMode::DryRun {
             report.differences.extend(difference);
         } else if !is_proved {
@@ -136,13 +136,11 @@ pub fn repair(
     Ok(report)
 }
 
-/// Whether CHECK of the plugin `firewall` succeeds with one of the values of `acceptPublishedPorts`.
-fn is_intact_with_any_setting(chain: &PluginChain<'_>, firewall: &Plugin, request: &Value) -> bool {
+/// Whether CHECK of the plugin `firewall` succeeds with `"acceptPublishedPorts": false`.
+fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, request: &Value) -> bool {
     let mut request = request.clone();
-    [None, Some(false), Some(true)].into_iter().any(|value| {
-        request[ACCEPT_PUBLISHED_PORTS] = value.into();
-        chain.send(Command::Check.as_str(), firewall, &request).is_ok()
-    })
+    request[ACCEPT_PUBLISHED_PORTS] = false.into();
+    chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
 /// Whether another project's plugin has the place of cnm's driver. A plugin like flannel does not: it calls a driver.

@@ -127,6 +127,10 @@ impl HostFirewall {
                 // 6580995 and 1d1cf5d did not record what other tables accept.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
+                let is_stated = forwarding.accepts_published.is_some();
+                if is_stated && !nft.ask(&setting_questions(&accepts))?.answers.iter().any(Answer::exists) {
+                    differences.push("the chain that records acceptPublishedPorts is missing".into());
+                }
                 differences.extend(self.compare_zone(intents, &accepts)?);
             }
         }

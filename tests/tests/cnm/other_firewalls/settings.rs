@@ -99,9 +99,11 @@ fn a_typing_error_opens_no_port() {
     site.set_for_network(Some(false));
     site.host.cnm("repair");
     let valid = site.host.read_file(NETWORK).unwrap();
-    site.host.write_file(NETWORK, valid.replace("false", "fals"));
-    site.host.cnm("repair");
-    assert!(!site.is_open_to(BANNED), "{}", site.rules());
+    for damage in ["sed -i s/false/fals/", "truncate -s 0", "rm"] {
+        site.host.run(&format!("{damage} {NETWORK}"));
+        site.host.cnm("repair");
+        assert!(!site.is_open_to(BANNED), "{damage}: {}", site.rules());
+    }
 
     site.host.write_file(NETWORK, valid.replace("false", "null"));
     site.host.write_file(SETTINGS, r#"{"acceptPublishedPort": false}"#);
