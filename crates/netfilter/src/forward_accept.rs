@@ -13,6 +13,7 @@ pub(crate) const FORWARD: &str = "FORWARD";
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
 /// A chain of iptables that exists only while ufw is active. `ufw disable` leaves its jumps in `FORWARD`.
 pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
+pub(crate) const UFW6_CHAIN: &str = "ufw6-user-forward";
 /// Comment of the rule that jumps from `FORWARD` to [`CNI_FORWARD`].
 pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.

@@ -5,7 +5,7 @@
 
 use model::{Family, KernelError};
 
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN};
+use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
@@ -51,7 +51,8 @@ pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
         chains.map(move |chain| Question::Chain(nft_table(family, FILTER), chain))
     });
     let ufw = Question::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
-    setting_questions(accepts).into_iter().chain([ufw]).chain(questions).collect()
+    let ufw6 = Question::Chain(nft_table(Family::V6, FILTER), UFW6_CHAIN);
+    setting_questions(accepts).into_iter().chain([ufw, ufw6]).chain(questions).collect()
 }
 
 /// One sentence for each object that the nf_tables variant lacks.
@@ -65,7 +66,7 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut answers = answers.iter();
     let accepts = with_answered_settings(nft, accepts, &mut answers)?;
-    let has_ufw = answers.next().map(Answer::exists);
+    let has_ufw = answers.by_ref().take(2).filter(|answer| answer.exists()).count() > 0;
     let mut states = answers.map(Answer::chain);
     let mut differences = Vec::new();
     for (family, some) in by_family(&accepts) {
@@ -77,7 +78,7 @@ pub(crate) fn compare(
 
         let tables = &mut Tables::Netlink { nft, family };
         let mut forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
-        forward.has_ufw = has_ufw;
+        forward.has_ufw = Some(has_ufw);
         let found = find_differences(tables, &forward, &some, uses)?.into_iter();
         differences.extend(found.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }

@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::chain_default::{ChainDefault, Effect};
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN};
+use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
@@ -125,6 +125,8 @@ impl Forward {
         }
 
         let problem = match self.position(INBOUND) {
+            // A refusal that was inserted before CNI-FORWARD stops all responses. Do not let the requests in.
+            _ if self.position(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
         };
@@ -162,6 +164,10 @@ pub(super) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
 /// Whether ufw is active in this variant of iptables. With `IPV6=no`, it sets the policy of IPv6 but has no chain
 /// there.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
+    // ufw stops IPv4 before IPv6.
+    if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
+        return Ok(true);
+    }
     let has_chain = |tables: &mut Tables<'_>| tables.has_chain(FILTER, UFW_CHAIN);
     match tables {
         Tables::Netlink { nft, .. } => has_chain(&mut Tables::Netlink { nft, family: Family::V4 }),

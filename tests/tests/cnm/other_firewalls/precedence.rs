@@ -97,6 +97,17 @@ fn a_rule_after_the_final_rejection_changes_nothing() {
     }
 }
 
+#[test]
+fn a_refusal_at_the_top_of_iptables_keeps_the_ports_closed() {
+    for site in Site::with_iptables() {
+        site.drop_by_policy();
+        let _container = site.start("one", 8080);
+        site.run("-I FORWARD -j REJECT", "");
+        site.host.cnm("repair");
+        site.assert_port_is("closed", "inserted");
+    }
+}
+
 /// nft adds a hidden condition to them.
 #[test]
 fn rejections_with_a_certain_response_are_the_default_but_that_of_a_family_is_not() {
