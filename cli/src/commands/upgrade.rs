@@ -36,7 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Result<Output, Error> {
     // The host gets its setting first, because the new daemons follow it.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
-        eprintln!("warning: {error}; correct that, and run `cnm upgrade` again");
+        let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
+        eprintln!("warning: {error}; correct that, and run `cnm upgrade{from}`");
         FirewallUpgrade::default()
     });
     if has_systemd() {

@@ -117,7 +117,8 @@ fn ufw_advice(ports: &[Redirection]) -> String {
         return String::new();
     }
     format!(
-        "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them. To allow all:\n{}",
+        "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them\n\
+         to let every client reach the port in all containers and routed networks (narrow it by `from` and `to`):\n{}",
         list(ports),
         ufw_commands(ports)
     )

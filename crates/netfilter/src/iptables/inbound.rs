@@ -20,6 +20,7 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
+use crate::nftables::forwarding::parse_comment;
 use crate::nftables::upgrade::is_settings_upgrade_pending;
 
 /// The chain that jumps to those of the subnets.
@@ -89,6 +90,7 @@ impl Forward {
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
             let has_ufw = self.has_ufw.map_or_else(|| is_ufw_active(tables, accept.family()), Ok)?;
             let opens_ports = match accept.accepts_published {
+                Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
                 Some(setting) => setting,
                 // What 0.3.0 has opened stays open until `cnm upgrade` has chosen the host's setting.
                 None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
@@ -174,6 +176,13 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
         Tables::Saved { .. } if family.is_v6() => Iptables::default(Family::V4, None).read(&[FILTER], has_chain),
         Tables::Saved { .. } => has_chain(tables),
     }
+}
+
+/// Whether 0.3.0 has written an allow-list for the subnet. Its chain opens the other ports, and has another name if the
+/// network says `"acceptPublishedPorts": true`. A second chain would open the ports of the list, too.
+fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
+    let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
+    Ok(!tables.rules(FILTER, &chain_of(&old), &|rule| rule.target == Some(Target::Return))?.is_empty())
 }
 
 /// The rule that accepts the packets to a subnet, or those with a `state`.

@@ -8,21 +8,23 @@ mod ufw_rules;
 use std::collections::HashSet;
 use std::path::Path;
 
-use cni::json::Json;
+use cni::json::{Json, Node};
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use libcni::configuration::NetworkConfig;
 use libcni::published_ports::setting_of;
+use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, ingress_addresses};
 use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
-use system::text;
+use system::{programs, text};
 
 use crate::guarded_ports::{self, DroppingChain, dropping_chains, left_to_ufw, list, ufw_commands};
 use crate::ingress::has_ingress;
 use crate::readiness::refused_packets::{examine_forwarding, forwarding_device};
+use crate::repair::repair;
 use crate::store;
 use ufw_rules::{AllowRule, Subnet};
 
@@ -39,9 +41,13 @@ pub struct FirewallUpgrade {
 /// What an upgrade has decided for ufw.
 #[derive(Debug, Default)]
 enum Decision {
-    /// ufw is not active, the administrator has chosen the setting, or this is not the first upgrade.
+    /// The host has no ufw, the administrator has chosen the setting, or this is not the first upgrade.
     #[default]
     NotNeeded,
+    /// ufw is installed, but does not drop forwarded packets now.
+    UfwInactive,
+    /// The host has an allow-list, and had the setting `true` before.
+    Contradiction,
     /// The host has got the setting `true`.
     KeepOpen,
     /// One of these rules is an allow-list for one of the networks, so ufw decides.
@@ -58,25 +64,33 @@ impl FirewallUpgrade {
         let mut upgrade = Self { chains_before: dropping_chains()?, decision: Decision::NotNeeded };
         let is_earlier = |version: &str| EARLIER_VERSIONS.iter().any(|earlier| version.starts_with(earlier));
         let is_from_earlier = previous_version.is_some_and(is_earlier) || is_settings_upgrade_pending();
-        if !is_from_earlier || Path::new(UPGRADE_STAMP).exists() {
+        if !is_from_earlier {
             return Ok(upgrade);
         }
 
-        let has_ufw = upgrade.chains_before.iter().any(|chain| chain.has_ufw);
-        if has_ufw && FirewallSettings::read()?.accepts_published.is_none() {
+        if upgrade.chains_before.iter().any(|chain| chain.has_ufw) {
             upgrade.decision = decide(runtime)?;
+        } else if programs::find("ufw", "ufw").is_ok() {
+            upgrade.decision = Decision::UfwInactive;
         }
         write(UPGRADE_STAMP, "")?;
         Ok(upgrade)
     }
 
-    /// Describes the `chains` as they are after the repair, and names the ports that the upgrade has closed.
+    /// Describes the `chains` as they are after the repair, and names the ports that the upgrade has changed.
     pub fn describe(&self, chains: &[DroppingChain]) -> String {
         let mut text = String::new();
         let mut chains = chains.to_vec();
         chains.retain(DroppingChain::has_ports);
         match &self.decision {
             Decision::NotNeeded => {}
+            Decision::UfwInactive => {
+                text += "once ufw is enabled and denies routed packets, each published port needs `ufw route allow`\n";
+            }
+            Decision::Contradiction => {
+                text +=
+                    &format!("\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} overrides ufw's allow-list; remove it\n");
+            }
             Decision::KeepOpen => {
                 text += &format!(
                     "published ports stay open although ufw is active: {FILE} has got \"{ACCEPT_PUBLISHED_PORTS}\": \
@@ -91,16 +105,24 @@ impl FirewallUpgrade {
         }
 
         for chain in &chains {
-            let before = self.chains_before.iter().filter(|before| before.chain == chain.chain);
-            let were_open: HashSet<&Redirection> = before.flat_map(|before| &before.open).collect();
-            let closed = Vec::from_iter(chain.closed.iter().filter(|port| were_open.contains(port)).cloned());
+            let Some(before) = self.chains_before.iter().find(|before| before.chain == chain.chain) else { continue };
+            let name = &chain.chain;
+            let closed = common_ports(&before.open, &chain.closed);
             if !closed.is_empty() {
-                text +=
-                    &format!("the upgrade has closed these published ports in {}: {}\n", chain.chain, list(&closed));
+                text += &format!("the upgrade has closed these published ports in {name}: {}\n", list(&closed));
+            }
+            let opened = common_ports(&before.closed, &chain.open);
+            if !opened.is_empty() {
+                text += &format!("the upgrade has added rules that open these ports in {name}: {}\n", list(&opened));
             }
         }
         text + &guarded_ports::describe(&chains)
     }
+}
+
+fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirection> {
+    let first: HashSet<&Redirection> = first.iter().collect();
+    second.iter().filter(|port| first.contains(port)).cloned().collect()
 }
 
 /// Gives a host with ufw the setting `true`, unless it has an allow-list.
@@ -112,8 +134,19 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     for rule in &rules {
         subnets.extend(rule.possible_subnet(&mut host)?);
     }
-    if subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet))) {
-        return Ok(Decision::LeaveToUfw { rules, networks });
+    let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
+    match FirewallSettings::read()?.accepts_published {
+        Some(true) if has_allow_list => return Ok(Decision::Contradiction),
+        None if has_allow_list => {
+            // Record the value of these networks first. Otherwise their drivers would delete the rules of 0.3.0 with
+            // the allow-list, and the plugin `firewall` would then open all ports.
+            for network in networks.iter().filter(|network| opens_ports(network)) {
+                repair(runtime, Some(&network.name), RepairMode::Differences)?;
+            }
+            return Ok(Decision::LeaveToUfw { rules, networks });
+        }
+        None if !Path::new(UPGRADE_STAMP).exists() => {}
+        _ => return Ok(Decision::NotNeeded),
     }
 
     let existing = text::read(FILE).unwrap_or_else(|_| "{}".into());
@@ -133,9 +166,25 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
          container, needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
-        text += &format!("these ports are closed now: {}. To open them:\n{}", list(&ports), ufw_commands(&ports));
+        text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
     }
-    for network in networks.iter().filter(|network| setting_of(network) == Some(Json::Bool(true))) {
+    // A rule for any destination would also open the container that has an allow-list for the same port.
+    let is_on_a_list = |port: &mut Redirection| {
+        rules.iter().any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
+    };
+    for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
+        let range = ingress_addresses(Family::of(address));
+        let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
+        text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");
+    }
+    text += &ufw_commands(&ports);
+
+    for network in networks.iter().filter(|network| is_unprotected(network) && setting_of(network).is_none()) {
+        text +=
+            &format!("network {} is nat-unprotected, and its addresses are closed now. To open them:\n", network.name);
+        text.extend(network.ip_subnets().iter().map(|subnet| format!("  ufw route allow to {subnet}\n")));
+    }
+    for network in networks.iter().filter(|network| opens_ports(network)) {
         text += &format!(
             "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides the allow-list once its containers are \
              restarted; remove that key\n",
@@ -143,6 +192,16 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
         );
     }
     text
+}
+
+fn opens_ports(network: &NetworkConfig) -> bool {
+    setting_of(network) == Some(Json::Bool(true))
+}
+
+/// Whether other machines may connect to every port of a network's containers.
+fn is_unprotected(network: &NetworkConfig) -> bool {
+    let conf = Node::root(&network.main_plugin().conf);
+    ["gatewayModeIPv4", "gatewayModeIPv6"].iter().any(|key| matches!(conf.text(key), Ok(Some("nat-unprotected"))))
 }
 
 /// One sentence with advice for each network with containers whose packets another firewall drops, or may drop.

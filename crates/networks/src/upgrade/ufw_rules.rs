@@ -91,15 +91,22 @@ impl AllowRule {
 
     /// Whether it says who reaches a published port in the subnet: all clients, or those of an allow-list.
     pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
-        let (address, number) = port.target;
+        let (address, _) = port.target;
         subnet.addresses.contains(&address)
             && self.leads_to(subnet)
             && (!self.names_clients() || self.is_allow_list_for(subnet))
             && self.destination.is_none_or(|destination| destination.contains(&address))
-            && self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
+            && self.has_port_of(port)
+    }
+
+    /// Whether it applies to the protocol and the container's port of a published port.
+    pub(super) fn has_port_of(&self, port: &Redirection) -> bool {
+        let (_, number) = port.target;
+        self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
             && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
     }
 
+    /// Whether it allows only some clients.
     fn names_clients(&self) -> bool {
         self.source.is_some() || self.in_interface.is_some()
     }

@@ -59,6 +59,40 @@ fn a_host_with_an_allow_list_is_told_which_ports_close() {
     }
 }
 
+/// The overlay of Kubernetes gets the key with the upgrade.
+#[test]
+fn an_allow_list_holds_in_a_network_whose_key_is_true() {
+    for mode in [None, Some("nat")] {
+        for site in Site::with_iptables() {
+            site.set_key(0, "gatewayModeIPv4", mode);
+            site.enable_ufw();
+            site.allow_one_client(80);
+            let _old = start_with(&site, V0_3_0);
+            site.set_for_network(Some(true));
+            let text = site.host.cnm("upgrade");
+            assert!(text.contains("remove that key"), "{text}");
+            let _new = site.start("two", 8081);
+            site.assert_only_the_ban_holds("upgraded");
+        }
+    }
+}
+
+#[test]
+fn the_advice_spares_another_containers_allow_list_and_names_unprotected_networks() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    site.set_key(0, "gatewayModeIPv4", "nat-unprotected");
+    site.enable_ufw();
+    site.run("-A ufw-user-forward -s 192.0.2.7 -d 10.80.0.9 -p tcp --dport 80 -j ACCEPT", "");
+    let _old = start_with(&site, V0_3_0);
+    let text = site.host.cnm("upgrade");
+    assert!(text.contains("allow to 10.80.0.2 port 80 proto tcp") && !text.contains("any port 80"), "{text}");
+    assert!(text.contains("allow to 10.80.0.0/24"), "{text}");
+
+    site.set_for_host(Some(true));
+    let text = site.host.cnm("upgrade --from 0.3.0");
+    assert!(text.contains("overrides ufw's allow-list"), "{text}");
+}
+
 #[test]
 fn without_containers_the_previous_version_and_the_rules_decide() {
     for (from, rule, gets_setting) in [
