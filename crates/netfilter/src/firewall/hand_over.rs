@@ -9,18 +9,12 @@ use crate::nftables::ports;
 
 impl HostFirewall {
     /// Whether `table inet cnm` has published ports of an attachment.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
     pub fn has_ports_in_nftables(&mut self, owner: &Owner) -> Result<bool, KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &owner.tag()))
     }
 
     /// Deletes the published ports of an attachment from `table inet cnm` only. Its connections go on.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn delete_ports_in_nftables(&mut self, owner: &Owner) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| ports::delete(nft, &owner.tag()).map(drop))

@@ -104,9 +104,6 @@ impl HostFirewall {
     }
 
     /// Upgrades our tables if their layout is outdated. Everything but CHECK calls it before it looks at them.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
         self.nft()?;
         let versions = std::mem::take(&mut self.versions);

@@ -14,9 +14,6 @@ use crate::wire::{Nft, Question};
 
 impl HostFirewall {
     /// The published ports of all containers on this host.
-    ///
-    /// # Errors
-    /// When the kernel does not list them.
     pub fn held_ports(&mut self) -> Result<Vec<HeldPort>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
@@ -28,9 +25,6 @@ impl HostFirewall {
 
     /// Publishes the ports of overlays. `earlier` are the ports of the last call: connections to containers that only
     /// they have end.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
@@ -39,9 +33,6 @@ impl HostFirewall {
     }
 
     /// Tells the bridges which host has which ingress addresses.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
         self.upgrade()?;
         hosts::set(self.required_nft()?, hosts)

@@ -181,9 +181,6 @@ impl Firewall for HostFirewall {
 impl HostFirewall {
     /// The VXLAN network identifiers of the overlays that ADD has created for another control plane than
     /// `overlay-agent`.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
     pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
         self.upgrade()?;
         vxlan_senders::of_other_control_planes(self.required_nft()?)
@@ -191,9 +188,6 @@ impl HostFirewall {
 
     /// Upgrades the overlays of 1d1cf5d. Only `overlay-agent` calls it, when it starts: the agent of that release went
     /// on writing hosts to them.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, true))
@@ -202,9 +196,6 @@ impl HostFirewall {
     /// Accepts VXLAN packets of an overlay from these hosts only, if ADD has created it with
     /// [`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic). Otherwise nothing is changed. The caller does not need
     /// the host lock.
-    ///
-    /// # Errors
-    /// When the kernel refuses the change.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)

@@ -59,9 +59,6 @@ impl HostFirewall {
     }
 
     /// Where the published ports of this host's containers lead, in both backends. Those that wait are listed, too.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
     pub fn redirections(&mut self) -> Result<Vec<Redirection>, KernelError> {
         let mut redirections = iptables::host_ports::list_redirections(self.nft()?)?;
         if let Some(nft) = self.nft()? {

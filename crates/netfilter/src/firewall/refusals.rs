@@ -60,18 +60,12 @@ impl HostFirewall {
 
     /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the
     /// subnet. If it does, the administrator has written rules for the network. Omits each [`UntouchedChain`].
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
     pub fn find_refusing_chain(&mut self, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
         let in_nftables = self.nft()?.map_or(Ok(None), |nft| find_in_nftables(nft, device, subnet))?;
         if in_nftables.is_some() { Ok(in_nftables) } else { find_in_legacy(device, subnet) }
     }
 
     /// The untouched chains that drop forwarded packets, and whose own rules name neither the interface nor the subnet.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
     pub fn untouched_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<UntouchedChain>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let names = names_in_rules(device, subnet);
