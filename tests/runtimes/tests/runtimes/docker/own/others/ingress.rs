@@ -80,3 +80,27 @@ fn every_host_spreads_connections_over_the_containers_of_all_hosts() {
         });
     }
 }
+
+#[test]
+fn accept_published_ports_closes_an_ingress_port_on_one_host() {
+    let cluster = Cluster::build(Plan::hosts(2).switched().root(&Root::with_docker()));
+    let _configured = Agents::configure(&cluster);
+    let mut agents: Vec<Running> = Vec::new();
+    let hosts: Vec<Docker<&Host>> = cluster.hosts().map(|host| Docker::start(&**host)).collect();
+    agents.extend(hosts.iter().map(|docker| start_agent(docker)));
+    for (docker, accepts) in hosts.iter().zip([false, true]) {
+        docker.run("iptables -P FORWARD DROP");
+        docker.command(&format!("{CREATE} -o ingress -o acceptPublishedPorts={accepts}"));
+    }
+    let container = hosts[0].run_container("one", "--network shop -p 8080:80");
+    let _server = NamedServer::start(&container, 80, "one");
+    // Otherwise the first host's FORWARD also sees the connections that the second host has accepted.
+    cluster.host(1).set_sysctl("net/bridge/bridge-nf-call-iptables", "0");
+
+    let ask_host =
+        |host| ask(cluster.outside(), SocketAddr::new(cluster.host(host).address(Family::V4, 0), 8080), false);
+    eventually("only the second host answers", || match [1, 2].map(ask_host) {
+        [first, second] if !first.starts_with("one") && second.starts_with("one") => Ok(()),
+        answers => Err(format!("{answers:?}")),
+    });
+}
