@@ -80,6 +80,12 @@ impl Firewall for HostFirewall {
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
+        if has_accept_rules(intents)
+            && let Err(error) = FirewallSettings::read()
+        {
+            // An error would end a repair before it has restored the rules that isolate the network.
+            return Ok(vec![error.to_string()]);
+        }
         let intents = self.with_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
