@@ -1,4 +1,4 @@
-//! Checks the Rust files below the current directory, and fails if it has found a problem.
+//! Checks the files below the current directory, and fails if it has found a problem.
 //!
 //! It is an example, because `cargo install --git` needs a workspace in which only one package has binaries.
 

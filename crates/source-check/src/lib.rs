@@ -1,58 +1,97 @@
-//! The checks of `make check` that rustfmt and clippy do not have: import cycles, and the width of comments.
+//! The checks of `make check` that rustfmt and clippy do not have.
+//!
+//! | module | finds |
+//! |---|---|
+//! | `cycles` | import cycles between the files of a crate |
+//! | `directories` | directories with too many modules |
+//! | `statements` | a `let` of several values, a hidden `if`, a `bool` literal as an argument |
+//! | `comments` | comment lines that are too long |
+//! | `words` | `that of` in comments and documents; the commit hashes of releases |
 
 #![forbid(unsafe_code)]
 
 mod comments;
 mod cycles;
+mod directories;
+mod files;
 mod modules;
+mod statements;
+mod words;
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::io;
+use std::path::Path;
 
+use files::SourceFile;
 use modules::Crate;
+use statements::BoolParameters;
 
-/// Checks all Rust files below `root`, and returns a message for each problem.
-///
-/// # Errors
-/// If a file cannot be read or is not Rust.
-pub fn check(root: &Path) -> io::Result<Vec<String>> {
-    let mut files = Vec::new();
-    find_rust_files(root, root, &mut files)?;
-    files.sort();
+/// A line that breaks a rule.
+struct Violation {
+    line: usize,
+    /// How to correct the line.
+    advice: String,
+}
 
-    let mut problems = Vec::new();
-    for file in &files {
-        for line in comments::long_lines(&fs::read_to_string(root.join(file))?) {
-            problems.push(format!("{}:{line}: wrap the comment at {} columns", file.display(), comments::MAX_COLUMNS));
-        }
+impl Violation {
+    fn new(line: usize, advice: impl Into<String>) -> Self {
+        Self { line, advice: advice.into() }
     }
-    for file in files.iter().filter(|file| is_crate_root(file)) {
-        problems.extend(cycles::describe(&Crate::read(root, file)?.imports()));
+
+    fn describe(&self, file: &SourceFile) -> String {
+        format!("{}:{}: {}", file.path.display(), self.line, self.advice)
+    }
+}
+
+/// Checks all files below `root`, and returns a message for each problem.
+pub fn check(root: &Path) -> io::Result<Vec<String>> {
+    let files = files::read_all(root)?;
+
+    let mut problems = check_prose(&files);
+    problems.extend(check_statements(&files)?);
+    let rust_files = files.iter().filter(|file| file.is_rust());
+    problems.extend(directories::check(rust_files.map(|file| file.path.as_path())));
+    for file in &files {
+        let is_test = file.path.iter().any(|name| name == "tests");
+        if file.is_crate_root() && !is_test {
+            problems.extend(cycles::describe(&Crate::read(root, &file.path)?.imports()));
+        }
     }
     Ok(problems)
 }
 
-/// Adds the Rust files below `directory` to `files`, relative to `root`. Skips hidden directories and build results.
-fn find_rust_files(root: &Path, directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name());
-        if name == "target" || name.as_encoded_bytes().starts_with(b".") {
-            continue;
+fn check_prose(files: &[SourceFile]) -> Vec<String> {
+    let script = files.iter().find(|file| file.path == Path::new(words::RELEASES_SCRIPT));
+    let commits = script.map(|script| words::released_commits(&script.text)).unwrap_or_default();
+
+    let mut problems = Vec::new();
+    for file in files {
+        let mut violations = words::find_pronouns(&file.path, &file.text);
+        violations.extend(words::find_commits(&file.path, &file.text, &commits));
+        if file.is_rust() {
+            for line in comments::long_lines(&file.text) {
+                violations.push(Violation::new(line, format!("wrap the comment at {} columns", comments::MAX_COLUMNS)));
+            }
         }
-        if entry.file_type()?.is_dir() {
-            find_rust_files(root, &path, files)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            files.extend(path.strip_prefix(root).map(Path::to_owned));
-        }
+        problems.extend(violations.iter().map(|violation| violation.describe(file)));
     }
-    Ok(())
+    problems
 }
 
-/// Whether a file is the root of a library or a binary that is no test code.
-fn is_crate_root(file: &Path) -> bool {
-    let is_binary = file.ancestors().skip(1).take(2).any(|directory| directory.ends_with("src/bin"))
-        && (file.ends_with("main.rs") || file.parent().is_some_and(|directory| directory.ends_with("bin")));
-    (file.ends_with("src/lib.rs") || file.ends_with("src/main.rs") || is_binary)
-        && !file.iter().any(|part| part == "tests")
+fn check_statements(files: &[SourceFile]) -> io::Result<Vec<String>> {
+    let mut parsed_files = Vec::new();
+    let mut bool_parameters = BoolParameters::default();
+    for file in files.iter().filter(|file| file.is_product_code()) {
+        let syntax = syn::parse_file(&file.text).map_err(|error| {
+            io::Error::other(Violation::new(error.span().start().line, error.to_string()).describe(file))
+        })?;
+        bool_parameters.add_file(&syntax);
+        parsed_files.push((file, syntax));
+    }
+
+    let mut problems = Vec::new();
+    for (file, syntax) in &parsed_files {
+        let violations = statements::check(syntax, &bool_parameters);
+        problems.extend(violations.iter().map(|violation| violation.describe(file)));
+    }
+    Ok(problems)
 }

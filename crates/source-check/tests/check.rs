@@ -111,3 +111,65 @@ fn a_module_that_re_exports_an_item_is_imported_with_it() {
     ]);
     assert!(matches!(&problems[..], [cycle] if cycle.contains("src/runtime.rs -> src/store.rs: File")), "{problems:?}");
 }
+
+/// The problems of a crate with this function body, and a function `set` with a `bool` parameter.
+fn problems_with_body(body: &str) -> Vec<String> {
+    problems(&[("lib.rs", &format!("fn set(name: &str, is_up: bool) {{}}\nfn f() {{ {body} }}"))])
+}
+
+#[test]
+fn dense_statements_are_found_with_their_line() {
+    for (body, advice) in [
+        ("let (a, b) = (x(), y());", "write one `let` for each value"),
+        ("let [a, b]: [u8; 2] = [1, 2];", "write one `let` for each value"),
+        ("link.filter(|_| is_root());", "write the condition in `filter` as an `if`"),
+        ("all.extend(is_up.then(read).transpose()?);", "write the condition in `extend` as an `if`"),
+        ("link::set(name, true);", "replace the bool parameter of `set` by an enum"),
+        ("vec![link.set(name, false)];", "replace the bool parameter of `set` by an enum"),
+    ] {
+        assert_eq!(problems_with_body(body), [format!("src/lib.rs:2: {advice}")], "{body}");
+    }
+}
+
+#[test]
+fn plain_statements_and_test_code_pass() {
+    for body in [
+        "let (host, port) = split(address);",
+        "let (Some(a), Some(b)) = (a, b) else { return };",
+        "links.filter(|link| link.is_up);",
+        "set(name, is_up); cell.set(true); socket.set_nonblocking(true);",
+        "#[cfg(test)] fn test() { let (a, b) = (1, 2); }",
+    ] {
+        assert_eq!(problems_with_body(body), [""; 0], "{body}");
+    }
+}
+
+#[test]
+fn a_pronoun_for_a_noun_is_found_across_lines() {
+    let found = problems(&[("lib.rs", "//! Those\n//! of the host."), ("page.md", "The MTU is that of eth0.")]);
+    let expected =
+        ["src/lib.rs:2: repeat the noun instead of `those of`", "src/page.md:1: repeat the noun instead of `that of`"];
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn a_released_commit_is_allowed_only_in_the_script_and_the_table() {
+    let found = problems(&[
+        ("lib.rs", "fn reads_files_of_abc1234() {}"),
+        ("../scripts/released", "0.1.0 abc12345"),
+        ("../docs/upgrade.md", "| 0.1.0 | abc12345 |\nabc12345 is old."),
+    ]);
+    let advice = "name the version instead of commit abc1234; see docs/upgrade.md";
+    assert_eq!(found, [format!("docs/upgrade.md:2: {advice}"), format!("src/lib.rs:1: {advice}")]);
+}
+
+#[test]
+fn a_directory_may_have_twenty_modules() {
+    let names: Vec<String> = (1..=20).map(|number| format!("m{number}.rs")).collect();
+    let mut files: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
+    files.extend([("lib.rs", ""), ("m1/child.rs", "")]);
+    assert_eq!(problems(&files), [""; 0]);
+
+    files.push(("group/mod.rs", ""));
+    assert_eq!(problems(&files), ["src: group the 21 modules, so that at most 20 are here"]);
+}
