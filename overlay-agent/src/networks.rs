@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub use agent_protocol::{Definition, Endpoint, IngressPort, Vni};
+pub use agent_protocol::{Endpoint, IngressPort, LinkSettings, Vni};
 use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
 
@@ -20,7 +20,7 @@ pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNetwork {
     /// What must be the same on all hosts.
-    pub definition: Definition,
+    pub definition: LinkSettings,
     /// Source address of this host's VXLAN packets (VXLAN tunnel endpoint).
     pub vtep: IpAddr,
     /// The endpoints on this host, with the host's own gateway.

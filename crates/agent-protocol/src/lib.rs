@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub use crate::shared_network::{CreateFlags, Creator, SharedNetwork};
+pub use crate::shared_network::{CreateFlags, Creator, OverlayDefinition};
 use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.
@@ -30,7 +30,7 @@ pub type Vni = u32;
 
 /// What all hosts must have in common for a network.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Definition {
+pub struct LinkSettings {
     /// The network's name.
     pub name: String,
     /// UDP port of the VXLAN packets.
@@ -119,7 +119,7 @@ pub enum Request {
         name: String,
     },
     /// Advertises a network that was created on this host, so that the others can create the same.
-    Define(SharedNetwork),
+    Define(OverlayDefinition),
     /// Says that `cnm network rm` was run on this host. The network ends with the last host that has it, and may be
     /// created in another way.
     Forget {
@@ -159,7 +159,7 @@ pub struct Check {
     pub vni: Vni,
     /// What must be the same on all hosts.
     #[serde(flatten, serialize_with = "DefinitionInCheck::serialize")]
-    pub definition: Definition,
+    pub definition: LinkSettings,
     /// Tunnel address of this host.
     pub local: IpAddr,
     /// What selects `local`. Version 0.1.0 does not send it.
@@ -186,9 +186,9 @@ pub struct Check {
     pub internal: Option<bool>,
 }
 
-/// The keys of a [`Definition`] in a [`Check`], which has `encrypted` only if it is true.
+/// The keys of a [`LinkSettings`] in a [`Check`], which has `encrypted` only if it is true.
 #[derive(Serialize)]
-#[serde(remote = "Definition")]
+#[serde(remote = "LinkSettings")]
 struct DefinitionInCheck {
     name: String,
     port: u16,
@@ -257,7 +257,7 @@ pub enum Response {
     /// The response to [`Request::Find`], [`Request::Define`] and [`Request::Forget`].
     Network {
         /// The network. `None` if no host has it.
-        network: Option<SharedNetwork>,
+        network: Option<OverlayDefinition>,
         /// Whether no host has removed the network since it was created, so that it must not be created in another way.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
@@ -270,7 +270,7 @@ pub enum Response {
     /// The response to [`Request::Networks`].
     Networks {
         /// One definition for each name.
-        networks: Vec<SharedNetwork>,
+        networks: Vec<OverlayDefinition>,
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{Definition, Vni};
+use crate::{LinkSettings, Vni};
 
 /// A network, as `cnm network create` can create it on each host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SharedNetwork {
+pub struct OverlayDefinition {
     /// The network's name.
     pub name: String,
     /// VXLAN network identifier.
@@ -32,7 +32,7 @@ pub struct SharedNetwork {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
     /// Whether containers are cut off from other networks. Versions before 0.3.0 do not send it, so read it by
-    /// [`SharedNetwork::is_internal`].
+    /// [`OverlayDefinition::is_internal`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
     /// The other options that are the same on all hosts, unless they have their default values. `None`: from a file, or
@@ -76,11 +76,11 @@ pub struct CreateFlags {
     pub labels: BTreeMap<String, String>,
 }
 
-impl SharedNetwork {
+impl OverlayDefinition {
     /// A network with a definition, and no further options.
     #[must_use]
-    pub fn new(vni: Vni, definition: &Definition) -> Self {
-        let Definition { name, port, subnets, encrypted, .. } = definition.clone();
+    pub fn new(vni: Vni, definition: &LinkSettings) -> Self {
+        let LinkSettings { name, port, subnets, encrypted, .. } = definition.clone();
         let host_prefixes = BTreeMap::new();
         Self {
             name,

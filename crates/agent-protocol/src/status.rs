@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{Definition, Problem, Vni};
+use crate::{LinkSettings, Problem, Vni};
 
 /// The cluster, as this host sees it. Agents of other versions may report less.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ pub struct Network {
     pub vni: Vni,
     /// Name, subnets, port and MTU.
     #[serde(flatten)]
-    pub definition: Definition,
+    pub definition: LinkSettings,
     /// The containers and gateways of all hosts.
     pub endpoints: Vec<Endpoint>,
 }

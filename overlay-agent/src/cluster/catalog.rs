@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use agent_protocol::SharedNetwork;
+use agent_protocol::OverlayDefinition;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::unix_time;
@@ -21,37 +21,37 @@ pub(super) struct Entry {
     /// When it was written (Unix time). It is later than the entry that it replaces, whatever the clocks say.
     changed: u64,
     /// `None`: the network was removed.
-    network: Option<SharedNetwork>,
+    network: Option<OverlayDefinition>,
 }
 
 /// Of two definitions of a network, the one with the greater value wins, whatever their versions.
-pub(super) fn safety(network: &SharedNetwork) -> (bool, bool) {
+pub(super) fn safety(network: &OverlayDefinition) -> (bool, bool) {
     (network.is_internal() == Some(true), network.encrypted)
 }
 
 impl Catalog {
     /// The network with a name, unless it was removed.
-    pub(super) fn get(&self, name: &str) -> Option<&SharedNetwork> {
+    pub(super) fn get(&self, name: &str) -> Option<&OverlayDefinition> {
         self.0.get(name)?.network.as_ref()
     }
 
     /// Notes that a network was created, or with `None` that it was removed.
-    pub(super) fn set(&mut self, name: &str, network: Option<SharedNetwork>) {
+    pub(super) fn set(&mut self, name: &str, network: Option<OverlayDefinition>) {
         let changed = self.0.get(name).map_or(0, |entry| entry.changed.saturating_add(1)).max(unix_time());
         self.0.insert(name.to_owned(), Entry { changed, network });
     }
 
     /// Notes a network that this host has, unless the catalog has one of its name. An entry that another host writes
     /// at the same time replaces this one.
-    pub(super) fn keep(&mut self, network: &SharedNetwork) {
+    pub(super) fn keep(&mut self, network: &OverlayDefinition) {
         let entry = self.0.entry(network.name.clone()).or_insert(Entry { changed: 0, network: None });
         entry.network.get_or_insert_with(|| network.clone());
     }
 
     /// Notes a network that was created while the agent did not run. It replaces one that is less safe, and the same
     /// one if that lacks the options.
-    pub(super) fn add_old(&mut self, network: SharedNetwork) {
-        let is_replaced = |current: &SharedNetwork| {
+    pub(super) fn add_old(&mut self, network: OverlayDefinition) {
+        let is_replaced = |current: &OverlayDefinition| {
             let adds_options = current.options.is_none() && network.options.is_some();
             safety(&network) > safety(current) || (adds_options && current.difference(&network).is_none())
         };

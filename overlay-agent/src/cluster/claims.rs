@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, SharedNetwork};
+use agent_protocol::{Check, HostSubnets, OverlayDefinition};
 use ipnet::IpNet;
 use model::interface::first_address;
 use model::{Mac, other_parts, preferred_part};
@@ -99,7 +99,7 @@ impl Claims {
     }
 
     /// Sets the definition of a network, without claiming a host subnet.
-    pub(super) fn define(&mut self, network: SharedNetwork, unix_time: u64) -> &mut Claim {
+    pub(super) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
         let own = self.networks.entry(network.vni).or_insert(OwnClaim { claim, used: unix_time });
         own.claim.network = network;
@@ -115,7 +115,7 @@ impl Claims {
         competition: &Competition<'_>,
     ) -> Result<bool, Exhausted> {
         let before = self.get(check.vni).cloned();
-        let network = SharedNetwork {
+        let network = OverlayDefinition {
             mtu: before.as_ref().and_then(|claim| claim.network.mtu),
             creator: before.as_ref().and_then(|claim| claim.network.creator.clone()),
             version: before.as_ref().and_then(|claim| claim.network.version),
@@ -123,7 +123,7 @@ impl Claims {
             host_prefixes: check.host_prefixes.clone(),
             ingress: check.ingress,
             internal: check.internal.or_else(|| before.as_ref()?.network.internal),
-            ..SharedNetwork::new(check.vni, &check.definition)
+            ..OverlayDefinition::new(check.vni, &check.definition)
         };
         let claim = self.define(network, competition.unix_time);
 
@@ -333,7 +333,7 @@ impl Rank {
 mod tests {
     use super::*;
     use crate::cluster::usage::ClusterAddresses;
-    use crate::networks::Definition;
+    use crate::networks::LinkSettings;
 
     fn competition(rivals: &KnownHosts) -> Competition<'_> {
         Competition { own_id: 5, own_address: ([192, 0, 2, 7], 4794).into(), rivals, unix_time: 1000 }
@@ -345,7 +345,7 @@ mod tests {
         let [preferred, next]: [IpNet; 2] = ["10.94.7.0/24", "10.94.8.0/24"].map(|subnet| subnet.parse().unwrap());
         let check = Check {
             vni: 94,
-            definition: Definition {
+            definition: LinkSettings {
                 name: "web".into(),
                 port: 4789,
                 mtu: 1450,

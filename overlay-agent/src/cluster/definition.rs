@@ -10,7 +10,7 @@ use agent_protocol::Check;
 use ipnet::IpNet;
 
 use super::records::Member;
-use crate::networks::{Definition, Vni, overlap};
+use crate::networks::{LinkSettings, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
 /// A setting in which the definitions of this host and another one differ.
@@ -24,7 +24,7 @@ pub(super) struct Difference {
 
 impl Difference {
     /// Finds the first difference. Gradual ones come last.
-    pub(super) fn find(here: &Definition, there: &Definition) -> Option<Self> {
+    pub(super) fn find(here: &LinkSettings, there: &LinkSettings) -> Option<Self> {
         // A host that has no addresses in the network yet does not know its subnets.
         let has_other_subnets = !here.subnets.is_empty() && !there.subnets.is_empty() && here.subnets != there.subnets;
 
@@ -62,22 +62,22 @@ impl Difference {
     }
 }
 
-fn all_subnets_overlap(first: &Definition, second: &Definition) -> bool {
+fn all_subnets_overlap(first: &LinkSettings, second: &LinkSettings) -> bool {
     first.subnets.iter().all(|subnet| second.subnets.iter().any(|counterpart| overlap(*subnet, *counterpart)))
 }
 
-fn list_subnets(definition: &Definition) -> String {
+fn list_subnets(definition: &LinkSettings) -> String {
     definition.subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Whether hosts with these definitions exchange endpoints.
-pub(super) fn is_compatible(first: &Definition, second: &Definition) -> bool {
+pub(super) fn is_compatible(first: &LinkSettings, second: &LinkSettings) -> bool {
     Difference::find(first, second).is_none_or(|difference| difference.is_gradual)
 }
 
 /// Finds the definition that most hosts have. The result is the same on all hosts, even if two are equally frequent.
-pub(super) fn most_frequent<'a>(definitions: impl Iterator<Item = &'a Definition>) -> Option<&'a Definition> {
-    let mut counts: BTreeMap<&Definition, usize> = BTreeMap::new();
+pub(super) fn most_frequent<'a>(definitions: impl Iterator<Item = &'a LinkSettings>) -> Option<&'a LinkSettings> {
+    let mut counts: BTreeMap<&LinkSettings, usize> = BTreeMap::new();
     definitions.for_each(|definition| *counts.entry(definition).or_default() += 1);
 
     counts.keys().copied().max_by_key(|candidate| {

@@ -37,7 +37,7 @@ fn number(subnet: IpNet) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use agent_protocol::SharedNetwork;
+    use agent_protocol::OverlayDefinition;
 
     use super::*;
 
@@ -52,7 +52,7 @@ mod tests {
             (&[("10.0.0.0/8", 29)], &["10.0.0.0/29"], None),
             (&[("10.94.0.0/16", 24)], &[], None),
         ] {
-            let network = SharedNetwork {
+            let network = OverlayDefinition {
                 name: "web".into(),
                 vni: 94,
                 port: 4789,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::SharedNetwork;
+use agent_protocol::OverlayDefinition;
 use agent_protocol::Vni;
 use ipnet::IpNet;
 use rand::seq::SliceRandom;
@@ -47,7 +47,7 @@ pub struct Members {
     pub(super) known: KnownHosts,
     pub(super) catalog: Catalog,
     /// How the cluster defined the networks that were removed on this host. They may be created here in another way.
-    pub(super) removed_here: BTreeMap<String, Option<SharedNetwork>>,
+    pub(super) removed_here: BTreeMap<String, Option<OverlayDefinition>>,
     /// The addresses of seeds at which a host of the cluster has been.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
     /// The hosts that were alive at the last call of [`Members::update_alive`].

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;
 use crate::host::is_tunnel_address;
-use crate::networks::{Definition, Vni};
+use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::Rejection;
 
@@ -118,7 +118,7 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
 }
 
 /// The problem that a subnet of a network contains the address of another host, which its route would cut off.
-pub(super) fn find_covered_host(vni: Vni, definition: &Definition, members: &Members) -> Option<Problem> {
+pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &Members) -> Option<Problem> {
     members.others().find_map(|host| {
         let mut addresses = host.networks.values().map(|network| network.vtep).chain([host.address.ip()]);
         let (address, subnet) = addresses

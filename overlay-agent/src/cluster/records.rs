@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 
-use agent_protocol::{Creator, SharedNetwork};
+use agent_protocol::{Creator, OverlayDefinition};
 use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
 use serde::de::DeserializeOwned;
@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::catalog::Catalog;
 use crate::host::HostId;
-use crate::networks::{Definition, Endpoint, Vni};
+use crate::networks::{Endpoint, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
 
 /// How long a host subnet belongs to a host that is unreachable, or has not used the network, in seconds.
@@ -54,7 +54,7 @@ pub(crate) struct HostRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     /// How the network is defined, for hosts on which it is created later.
-    pub(super) network: SharedNetwork,
+    pub(super) network: OverlayDefinition,
     /// The host subnets, and since when the host uses each (Unix time). `None`: not yet, because the claim is new.
     #[serde(rename = "parts")]
     pub(super) subnets: BTreeMap<IpNet, Option<u64>>,
@@ -106,7 +106,7 @@ impl KnownHost {
 pub(crate) struct NetworkRecord {
     /// The network's definition on the host.
     #[serde(flatten)]
-    pub(super) definition: Definition,
+    pub(super) definition: LinkSettings,
     /// The host's tunnel address.
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network. They show which host subnet it uses.
@@ -208,12 +208,12 @@ impl Member {
     }
 
     /// Whether it has the links of a network.
-    pub(super) fn uses(&self, network: &SharedNetwork) -> bool {
+    pub(super) fn uses(&self, network: &OverlayDefinition) -> bool {
         self.networks.contains_key(&network.vni)
     }
 
     /// Whether it certainly has a network still. Its agent is not told when an engine or an administrator deletes one.
-    pub(super) fn has(&self, network: &SharedNetwork) -> bool {
+    pub(super) fn has(&self, network: &OverlayDefinition) -> bool {
         self.uses(network) || matches!(network.creator, Some(Creator::Cnm(_)))
     }
 }

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use agent_protocol::SharedNetwork;
+use agent_protocol::OverlayDefinition;
 
 use super::Cluster;
 use super::catalog::{Catalog, safety};
@@ -17,7 +17,7 @@ use crate::problem::{Problem, network_problem};
 
 impl Cluster {
     /// Advertises a network that was created on this host. One without a version existed before the agent was started.
-    pub fn define_network(&mut self, mut network: SharedNetwork) {
+    pub fn define_network(&mut self, mut network: OverlayDefinition) {
         self.members.removed_here.remove(&network.name);
         if network.version.is_some() {
             self.members.catalog.set(&network.name, Some(network.clone()));
@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     /// How the cluster defines a network. `None` if it has none, or only on this host.
-    pub(crate) fn find_network(&self, name: &str) -> Option<SharedNetwork> {
+    pub(crate) fn find_network(&self, name: &str) -> Option<OverlayDefinition> {
         self.members.find_network(name, self.created_elsewhere(name))
     }
 
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// The networks of [`Cluster::find_network`].
-    pub(crate) fn list_networks(&self) -> Vec<SharedNetwork> {
+    pub(crate) fn list_networks(&self) -> Vec<OverlayDefinition> {
         let Members { known, catalog, .. } = &self.members;
         let claimed = known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network.name);
         let used = self.members.others().flat_map(|host| host.networks.values()).map(|record| &record.definition.name);
@@ -70,14 +70,14 @@ impl Cluster {
 
     /// The network in the catalog, unless this host has a claim in it. Then its file may have been deleted, of which
     /// the agent is not told.
-    fn created_elsewhere(&self, name: &str) -> Option<&SharedNetwork> {
+    fn created_elsewhere(&self, name: &str) -> Option<&OverlayDefinition> {
         self.members.catalog.get(name).filter(|_| self.claims.iter().all(|(_, claim)| claim.network.name != name))
     }
 }
 
 impl Members {
     /// The best definition of a network among those of the other hosts and the `stored` one.
-    fn find_network(&self, name: &str, stored: Option<&SharedNetwork>) -> Option<SharedNetwork> {
+    fn find_network(&self, name: &str, stored: Option<&OverlayDefinition>) -> Option<OverlayDefinition> {
         let claimed = self.known.iter().flat_map(|host| {
             host.claims.values().map(|claim| (&claim.network, Some(host.vteps.contains_key(&claim.network.vni))))
         });
@@ -91,7 +91,7 @@ impl Members {
         best.map(|(network, _)| network.clone()).or_else(|| {
             let mut networks = self.others().flat_map(|host| &host.networks);
             let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
-            Some(SharedNetwork::new(*vni, &record.definition))
+            Some(OverlayDefinition::new(*vni, &record.definition))
         })
     }
 }
@@ -110,7 +110,10 @@ pub(super) fn problems(members: &Members) -> Vec<Problem> {
 }
 
 /// The problem that a definition of this host and one of another host differ.
-fn compare((this, here): (&Member, &SharedNetwork), (host, there): (&Member, &SharedNetwork)) -> Option<Problem> {
+fn compare(
+    (this, here): (&Member, &OverlayDefinition),
+    (host, there): (&Member, &OverlayDefinition),
+) -> Option<Problem> {
     let name = host.record.name.as_str();
     let problem = |what: String, advice: String| Some(network_problem(here.vni, &here.name, name, &what, advice));
 

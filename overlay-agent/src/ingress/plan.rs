@@ -225,7 +225,7 @@ mod tests {
     use model::Mac;
 
     use super::*;
-    use crate::networks::Definition;
+    use crate::networks::LinkSettings;
 
     const HTTP: (Protocol, u16) = (Protocol::Tcp, 8080);
 
@@ -239,7 +239,7 @@ mod tests {
             (Mac([2, 0, 0, 0, 0, number as u8]), Endpoint { ports, names: vec!["id".into()], ..Endpoint::default() })
         };
         let definition =
-            Definition { name: name.into(), port: 4789, mtu: 1450, subnets: BTreeSet::new(), encrypted: false };
+            LinkSettings { name: name.into(), port: 4789, mtu: 1450, subnets: BTreeSet::new(), encrypted: false };
         let endpoints = targets.iter().enumerate().map(endpoint).collect();
         LocalNetwork { definition, vtep: "192.0.2.1".parse().unwrap(), endpoints }
     }

@@ -8,7 +8,7 @@ use linux::neighbour::{BROADCAST, Entry, ListedEntry};
 use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, Vxlan, network_group};
 
 use crate::host::is_tunnel_address;
-use crate::networks::{Definition, Endpoint, LocalNetwork};
+use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
 /// The kernel's links, addresses and entries at one time.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Overlay<'_> {
     pub(super) fn local_network(&self) -> LocalNetwork {
         let nets = self.gateways.iter().chain(self.ports.values().flat_map(|port| &port.addresses));
         LocalNetwork {
-            definition: Definition {
+            definition: LinkSettings {
                 name: self.name.to_owned(),
                 port: self.vxlan.port,
                 mtu: self.device.mtu,

@@ -14,7 +14,7 @@ use super::ping::Pinger;
 use super::port_test;
 use super::sockets::ProbeSockets;
 use crate::cluster::Members;
-use crate::networks::{Definition, LocalNetworks, Vni};
+use crate::networks::{LinkSettings, LocalNetworks, Vni};
 use crate::problem::Problem;
 use crate::transport::Port;
 use crate::upgrade;
@@ -23,7 +23,7 @@ use crate::upgrade;
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The networks that use each VXLAN port, by that port and the address of its host's agent.
-type Targets = BTreeMap<(SocketAddr, SocketAddr), Vec<(Vni, Definition)>>;
+type Targets = BTreeMap<(SocketAddr, SocketAddr), Vec<(Vni, LinkSettings)>>;
 
 /// What is to be probed.
 pub(crate) struct Plan {
@@ -109,7 +109,7 @@ impl Results {
     }
 }
 
-fn find_fault(network: &Definition, tested: &TestedPort) -> Option<Fault> {
+fn find_fault(network: &LinkSettings, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
         return Some(Fault::VxlanIsDropped);
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use model::{ENCRYPTED_UNDERLAY, Vxlan};
 
-use crate::networks::{Definition, Vni};
+use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, network_problem};
 
 /// What is wrong with a path.
@@ -19,13 +19,13 @@ pub(super) enum Fault {
 }
 
 /// The size of the largest packets of a network to a tunnel address, with all headers.
-pub(super) fn packet_size(network: &Definition, vtep: IpAddr) -> usize {
+pub(super) fn packet_size(network: &LinkSettings, vtep: IpAddr) -> usize {
     (network.mtu + Vxlan::overhead(vtep)) as usize
 }
 
 impl Fault {
     /// Describes the fault of the path to the `host` with the tunnel address `vtep`.
-    pub(super) fn problem(self, vni: Vni, network: &Definition, host: &str, vtep: IpAddr) -> Problem {
+    pub(super) fn problem(self, vni: Vni, network: &LinkSettings, host: &str, vtep: IpAddr) -> Problem {
         let (what, advice) = match self {
             Self::Unreachable => {
                 let what = format!(
@@ -58,7 +58,7 @@ impl Fault {
 }
 
 /// The advice to open the ports that the packets of a network need.
-fn open_ports(&Definition { port, encrypted, .. }: &Definition) -> String {
+fn open_ports(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
     if encrypted {
         format!(
             "open the UDP port of WireGuard (4795, or the one after `port` of overlay-agent) in the firewalls of both \

@@ -8,7 +8,7 @@ use cnm_tests::Host;
 use model::Mac;
 use overlay_agent::cluster::{Cluster, PersistentState};
 use overlay_agent::config::Config;
-use overlay_agent::networks::{Definition, Endpoint, LocalNetwork};
+use overlay_agent::networks::{Endpoint, LinkSettings, LocalNetwork};
 
 use crate::block_on;
 
@@ -22,7 +22,7 @@ async fn start(host: u8) -> Cluster {
     let mut cluster = cluster.expect("the port is free");
 
     let subnets = ["10.7.0.0/16".parse().expect("a subnet")].into();
-    let definition = Definition { name: "web".into(), port: 4789, mtu: 1450, subnets, encrypted: false };
+    let definition = LinkSettings { name: "web".into(), port: 4789, mtu: 1450, subnets, encrypted: false };
     let endpoints = (2..5).map(|number| {
         let addresses = [IpAddr::from([10, 7, host, number])].into();
         (Mac([2, 0, 0, 0, host, number]), Endpoint { addresses, names: vec!["web".into()], ..Endpoint::default() })

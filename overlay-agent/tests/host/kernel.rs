@@ -8,7 +8,7 @@ use cnm_tests::cluster::{Cluster, Family, Plan};
 use cnm_tests::{Conf, Host};
 use model::Owner;
 use overlay_agent::kernel::watch_overlays;
-use overlay_agent::networks::{Definition, Endpoint, RemoteEndpoint, RemoteNetwork};
+use overlay_agent::networks::{Endpoint, LinkSettings, RemoteEndpoint, RemoteNetwork};
 use overlay_agent::notifications::Received;
 use serde_json::json;
 
@@ -35,7 +35,7 @@ fn containers_and_the_gateway_are_read() {
     let network = &networks[&VNI];
     assert_eq!(
         network.definition,
-        Definition {
+        LinkSettings {
             name: "web".into(),
             port: 4789,
             mtu: 1430,

@@ -9,7 +9,7 @@ use std::thread;
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{Problem, Request, Response};
 use overlay_agent::metrics;
-use overlay_agent::networks::{self, Definition};
+use overlay_agent::networks::{self, LinkSettings};
 use overlay_agent::socket::Server;
 use serde_json::{Value, json};
 
@@ -100,7 +100,7 @@ fn status() -> Status {
             ..networks::Endpoint::default()
         },
     };
-    let definition = Definition {
+    let definition = LinkSettings {
         name: "web".into(),
         port: 4789,
         mtu: 1450,

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{Definition, LocalSource, Request as AgentRequest};
+use agent_protocol::{LinkSettings, LocalSource, Request as AgentRequest};
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -78,7 +78,7 @@ impl Check<'_> {
         let requested = if is_add { request.requested_addresses()? } else { Vec::new() };
         Ok(AgentRequest::Check(agent_protocol::Check {
             vni: self.vxlan.vni,
-            definition: Definition {
+            definition: LinkSettings {
                 name: request.network.clone(),
                 port: self.vxlan.port,
                 mtu: self.mtu,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use agent_protocol::{CreateFlags, Creator, Request, SharedNetwork, VXLAN_PORT};
+use agent_protocol::{CreateFlags, Creator, OverlayDefinition, Request, VXLAN_PORT};
 use cni::Error;
 use cni::json::Node;
 use ipnet::IpNet;
@@ -25,14 +25,14 @@ pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 /// The answer of the agent.
 #[derive(Deserialize)]
 struct Answer {
-    network: Option<SharedNetwork>,
+    network: Option<OverlayDefinition>,
     #[serde(default)]
     binding: bool,
 }
 
 #[derive(Deserialize)]
 struct List {
-    networks: Vec<SharedNetwork>,
+    networks: Vec<OverlayDefinition>,
 }
 
 /// Takes over what the user has not chosen from the definition of the network on other hosts. Does nothing if no host
@@ -47,12 +47,12 @@ pub fn take_over(new: &mut NewNetwork) {
 }
 
 /// How the other hosts define a network. `None` if none has it, or the agent does not run.
-pub(crate) fn find(name: &str) -> Option<SharedNetwork> {
+pub(crate) fn find(name: &str) -> Option<OverlayDefinition> {
     agent::ask::<Answer>(&Request::Find { name: name.to_owned() }).ok()?.network
 }
 
 /// The networks of the other hosts. None if the agent does not run.
-pub(crate) fn list() -> Vec<SharedNetwork> {
+pub(crate) fn list() -> Vec<OverlayDefinition> {
     agent::ask::<List>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
 }
 
@@ -89,7 +89,7 @@ pub fn check_against_cluster(network: &NetworkConfig) -> Result<(), Error> {
 }
 
 /// Adds the default `hostPrefix` to a definition that has all its options.
-fn with_prefixes(mut network: SharedNetwork) -> SharedNetwork {
+fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     for subnet in network.subnets.iter().filter(|_| network.options.is_some()) {
         network.host_prefixes.entry(*subnet).or_insert_with(|| default_host_prefix(*subnet));
     }
@@ -118,7 +118,7 @@ pub(crate) fn is_defined(name: &str) -> bool {
 }
 
 /// The description of a network that another host has.
-pub(crate) fn to_new_network(network: &SharedNetwork) -> NewNetwork {
+pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     let flags = if let Some(Creator::Cnm(flags)) = &network.creator { flags.clone() } else { CreateFlags::default() };
     let mut new = NewNetwork {
         name: network.name.clone(),
@@ -136,7 +136,7 @@ pub(crate) fn to_new_network(network: &SharedNetwork) -> NewNetwork {
 }
 
 /// Adds what a description lacks of a definition.
-pub(crate) fn complete(new: &mut NewNetwork, network: SharedNetwork) {
+pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
@@ -176,7 +176,7 @@ pub fn define(network: &NetworkConfig) {
         let is_changed = current.difference(&new).is_some() || current.mtu != new.mtu;
         current.version.unwrap_or_default().saturating_add(is_changed.into())
     });
-    send(network, SharedNetwork { version: Some(version), ..new });
+    send(network, OverlayDefinition { version: Some(version), ..new });
 }
 
 /// Advertises a network that this host had before its agent was started.
@@ -186,13 +186,13 @@ pub(crate) fn define_existing(network: &NetworkConfig) {
     }
 }
 
-fn send(network: &NetworkConfig, shared: SharedNetwork) {
+fn send(network: &NetworkConfig, shared: OverlayDefinition) {
     // Without the agent, the other hosts learn it with the first container.
-    let _ = agent::ask::<Answer>(&Request::Define(SharedNetwork { creator: creator(network, &shared), ..shared }));
+    let _ = agent::ask::<Answer>(&Request::Define(OverlayDefinition { creator: creator(network, &shared), ..shared }));
 }
 
 /// How a network was created. `None` if another host would not get the same plugins from the flags that are shared.
-fn creator(network: &NetworkConfig, shared: &SharedNetwork) -> Option<Creator> {
+fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creator> {
     match network.metadata.origin {
         Origin::Podman => return Some(Creator::Podman),
         Origin::Docker => return Some(Creator::Docker),
@@ -208,13 +208,14 @@ fn creator(network: &NetworkConfig, shared: &SharedNetwork) -> Option<Creator> {
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
-    let copy = to_new_network(&SharedNetwork { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
+    let copy =
+        to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy["plugins"] == conflist["plugins"] && !has_own_address).then_some(creator)
 }
 
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
-pub fn definition(network: &NetworkConfig) -> Option<SharedNetwork> {
+pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let plugin = network.plugins.first().filter(|plugin| plugin.kind == Driver::Overlay.plugin())?;
     let conf = Node::root(&plugin.conf);
     let has = |key: &str| conf.get(key).ok().flatten().is_some_and(|value| !value.is_null());
@@ -233,7 +234,7 @@ pub fn definition(network: &NetworkConfig) -> Option<SharedNetwork> {
         }
     }
 
-    Some(SharedNetwork {
+    Some(OverlayDefinition {
         name: network.name.clone(),
         vni: conf.number("vni", 1..=0x00ff_ffff).ok()??,
         port: conf.number("port", 1..=u16::MAX).ok()?.unwrap_or(VXLAN_PORT),

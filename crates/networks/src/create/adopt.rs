@@ -1,6 +1,6 @@
 //! The overlays that only other hosts have. They are listed here, too, and get a file with their first container.
 
-use agent_protocol::{Creator, SharedNetwork};
+use agent_protocol::{Creator, OverlayDefinition};
 use cni::Error;
 use libcni::configuration::{NetworkConfig, find_network};
 use libcni::runtime::Runtime;
@@ -14,7 +14,7 @@ use crate::store;
 pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let shared = definitions::list();
     let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
-    let describe = |network: &SharedNetwork| {
+    let describe = |network: &OverlayDefinition| {
         let conflist = definitions::to_new_network(network).conflist().ok()?;
         NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir).ok()
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use agent_protocol::{CreateFlags, Creator, Definition, Request, Response, SharedNetwork};
+use agent_protocol::{CreateFlags, Creator, LinkSettings, OverlayDefinition, Request, Response};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -25,9 +25,9 @@ pub(super) async fn create(simulation: &Simulation, host: usize, number: u8, por
     let port = current.as_ref().filter(|_| binding).map_or(port, |current| current.port);
     let version = current.map_or(1, |current| current.version.unwrap() + u64::from(current.port != port));
 
-    let definition = Definition { name: name(number), port, mtu: 1450, subnets: [].into(), encrypted: false };
+    let definition = LinkSettings { name: name(number), port, mtu: 1450, subnets: [].into(), encrypted: false };
     let (version, creator) = (Some(version), Some(Creator::Cnm(CreateFlags::default())));
-    let network = SharedNetwork { version, creator, ..SharedNetwork::new(vni(number), &definition) };
+    let network = OverlayDefinition { version, creator, ..OverlayDefinition::new(vni(number), &definition) };
     simulation.ask(host, Request::Define(network)).await;
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn check_and_resolve_conflicts(simulation: &Simulation) {
     }
 }
 
-async fn find(simulation: &Simulation, host: usize, number: u8) -> (Option<SharedNetwork>, bool) {
+async fn find(simulation: &Simulation, host: usize, number: u8) -> (Option<OverlayDefinition>, bool) {
     match simulation.ask(host, Request::Find { name: name(number) }).await {
         Response::Network { network, binding } => (network, binding),
         response => panic!("{response:?} is no network"),

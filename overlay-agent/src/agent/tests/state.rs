@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use agent_protocol::{Check, Definition, Request, Response, VXLAN_PORT};
+use agent_protocol::{Check, LinkSettings, Request, Response, VXLAN_PORT};
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ async fn claim(simulation: &Simulation, host: usize) -> BTreeSet<IpNet> {
     let (name, subnets) = (network_name(VNI), BTreeSet::from([subnet(VNI)]));
     let check = Check {
         vni: VNI,
-        definition: Definition { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false },
+        definition: LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false },
         local: address(host),
         local_source: None,
         host_subnets: Vec::new(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, SharedNetwork};
+use agent_protocol::{Check, HostSubnets, OverlayDefinition};
 use ipnet::IpNet;
 
 use super::SECOND;
@@ -83,7 +83,7 @@ impl Lab {
     }
 }
 
-fn question_definition() -> crate::networks::Definition {
+fn question_definition() -> crate::networks::LinkSettings {
     let mut definition = definition(7);
     definition.subnets = BTreeSet::from(["10.128.0.0/18".parse().unwrap()]);
     definition
@@ -269,7 +269,7 @@ async fn all_parts_can_be_taken() {
 async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
     let mut lab = Lab::new(3).await;
     lab.run(SECOND * 2).await;
-    let network = SharedNetwork {
+    let network = OverlayDefinition {
         name: "shop".into(),
         vni: 9,
         port: 4790,

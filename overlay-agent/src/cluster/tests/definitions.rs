@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use super::SECOND;
 use super::lab::{Lab, definition, ip, mac};
 use crate::cluster::Admission;
-use crate::networks::{Definition, Endpoint};
+use crate::networks::{Endpoint, LinkSettings};
 
 async fn three_hosts() -> Lab {
     let mut lab = Lab::new(4).await;
@@ -53,7 +53,7 @@ async fn a_host_with_another_definition_exchanges_no_endpoints_and_all_report_it
 #[tokio::test(start_paused = true)]
 async fn a_new_mtu_and_a_larger_subnet_can_be_introduced_on_one_host_after_the_other() {
     let mut lab = three_hosts().await;
-    let changes: [fn(&mut Definition); 2] =
+    let changes: [fn(&mut LinkSettings); 2] =
         [|definition| definition.mtu = 1400, |definition| definition.subnets = ["10.0.0.0/7".parse().unwrap()].into()];
     for change in changes {
         for host in 0..3 {
@@ -85,7 +85,7 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     let agent = lab.agent(3);
     let own: IpAddr = "192.0.2.4".parse().unwrap();
     let part: IpNet = "10.3.0.0/16".parse().unwrap();
-    let mut check = async |vni, definition: &Definition, part: IpNet, local| {
+    let mut check = async |vni, definition: &LinkSettings, part: IpNet, local| {
         let definition = definition.clone();
         let (host_prefixes, requested) = Default::default();
         let check = Check {
@@ -110,14 +110,14 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     assert_eq!(check(9, &definition(9), part, own).await, Ok(()));
 
     let error = |text: &str| Err(format!("network {text}"));
-    let other = Definition { port: 8472, ..definition(7) };
+    let other = LinkSettings { port: 8472, ..definition(7) };
     assert_eq!(
         check(7, &other, part, own).await,
         error("network7 (VNI 7): the port is 8472 on this host and 4789 on host0")
     );
-    let larger = Definition { subnets: ["10.0.0.0/7".parse().unwrap()].into(), mtu: 1400, ..definition(7) };
+    let larger = LinkSettings { subnets: ["10.0.0.0/7".parse().unwrap()].into(), mtu: 1400, ..definition(7) };
     assert_eq!(check(7, &larger, part, own).await, Ok(()));
-    let other = Definition { subnets: ["11.0.0.0/8".parse().unwrap()].into(), ..definition(7) };
+    let other = LinkSettings { subnets: ["11.0.0.0/8".parse().unwrap()].into(), ..definition(7) };
     assert_eq!(
         check(7, &other, part, own).await,
         error("network7 (VNI 7): the subnet is 11.0.0.0/8 on this host and 10.0.0.0/8 on host0")

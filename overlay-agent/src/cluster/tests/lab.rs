@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::cluster::{Changes, Cluster, PersistentState};
 use crate::config::Config;
-use crate::networks::{Definition, Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use crate::networks::{Endpoint, LinkSettings, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::transport::lan::Lan;
 
 pub(super) const KEY: &str = "key = 'AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8='";
@@ -204,7 +204,7 @@ pub(super) fn ip(host: u16, endpoint: u16) -> IpAddr {
     IpAddr::from([10 + block, host, high, low])
 }
 
-pub(super) fn definition(vni: Vni) -> Definition {
+pub(super) fn definition(vni: Vni) -> LinkSettings {
     let subnets = BTreeSet::from(["10.0.0.0/8".parse().unwrap()]);
-    Definition { name: format!("network{vni}"), port: 4789, mtu: 1450, subnets, encrypted: false }
+    LinkSettings { name: format!("network{vni}"), port: 4789, mtu: 1450, subnets, encrypted: false }
 }

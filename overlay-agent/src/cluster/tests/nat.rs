@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::SharedNetwork;
+use agent_protocol::OverlayDefinition;
 
 use super::SECOND;
 use super::lab::{Host, KEY, Lab, definition, new_state};
@@ -52,7 +52,7 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
     assert!(problems.iter().any(|problem| problem.msg.contains("(192.168.1.2) is behind NAT")), "{problems:?}");
 
     for host in hosts {
-        let network = SharedNetwork {
+        let network = OverlayDefinition {
             name: "network7".into(),
             vni: 7,
             port: 4789,

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 
-use agent_protocol::{Check, Definition, HostSubnets, Problem, Request, Response};
+use agent_protocol::{Check, HostSubnets, LinkSettings, Problem, Request, Response};
 use cni::Command;
 use fake_kernel::FakeKernel;
 use model::{
@@ -72,7 +72,13 @@ fn request_and_responses_are_those_of_agent_protocol() {
     let subnet = "10.94.0.0/16".parse().unwrap();
     let request = Request::Check(Check {
         vni: 94,
-        definition: Definition { name: "web".into(), port: 4790, mtu: 1350, subnets: [subnet].into(), encrypted: true },
+        definition: LinkSettings {
+            name: "web".into(),
+            port: 4790,
+            mtu: 1350,
+            subnets: [subnet].into(),
+            encrypted: true,
+        },
         local: "fd63:6e6d::1234:5678:9abc:def0".parse().unwrap(),
         local_source: Some(agent_protocol::LocalSource::Interface),
         host_subnets: vec!["10.94.240.0/24".parse().unwrap()],
