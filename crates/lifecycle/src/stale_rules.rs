@@ -8,13 +8,13 @@ use std::net::IpAddr;
 
 use cni::Error;
 use model::{
-    HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, OwnerTag, RuleUser, RuleUserId,
+    HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, OwnerTag, RuleOwner, RuleOwnerId,
     SearchResult, is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group,
 };
 
 use crate::errors::Failures;
 
-/// When rules that are not [traceable](RuleUser::is_traceable) count as stale.
+/// When rules that are not [traceable](RuleOwner::is_traceable) count as stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untraceable {
     /// If they lead to a bridge of the host, in a network that has links of cnm.
@@ -27,7 +27,7 @@ pub(crate) enum Untraceable {
 ///
 /// # Errors
 /// When the rules or the links cannot be read.
-pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleUserId>, Error> {
+pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleOwnerId>, Error> {
     find(kernel, Untraceable::OfOwnNetworks)
 }
 
@@ -35,7 +35,7 @@ pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleUserId>, Erro
 ///
 /// # Errors
 /// When the rules or the links cannot be read, or a rule cannot be deleted.
-pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleUserId>, Error> {
+pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwnerId>, Error> {
     delete(kernel, Untraceable::OfOwnNetworks)
 }
 
@@ -45,20 +45,20 @@ pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleUse
 /// When the rules or the links cannot be read, or a rule cannot be deleted.
 pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
-    is_selected: &dyn Fn(&RuleUserId) -> bool,
-) -> Result<Vec<RuleUserId>, Error> {
+    is_selected: &dyn Fn(&RuleOwnerId) -> bool,
+) -> Result<Vec<RuleOwnerId>, Error> {
     delete_selected(kernel, Untraceable::OfOwnNetworks, is_selected)
 }
 
-pub(crate) fn delete(kernel: &mut dyn LockableKernel, untraceable: Untraceable) -> Result<Vec<RuleUserId>, Error> {
+pub(crate) fn delete(kernel: &mut dyn LockableKernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
     delete_selected(kernel, untraceable, &|_| true)
 }
 
 fn delete_selected(
     kernel: &mut dyn LockableKernel,
     untraceable: Untraceable,
-    is_selected: &dyn Fn(&RuleUserId) -> bool,
-) -> Result<Vec<RuleUserId>, Error> {
+    is_selected: &dyn Fn(&RuleOwnerId) -> bool,
+) -> Result<Vec<RuleOwnerId>, Error> {
     if !find(kernel, untraceable)?.iter().any(is_selected) {
         return Ok(Vec::new());
     }
@@ -68,29 +68,29 @@ fn delete_selected(
     let mut stale = find(lock.kernel(), untraceable)?;
     stale.retain(is_selected);
     let mut failures = Failures::default();
-    failures.add(lock.kernel().firewall().remove_users(&stale));
+    failures.add(lock.kernel().firewall().remove_rule_owners(&stale));
     drop(lock);
 
-    for network in stale.iter().filter_map(RuleUserId::network) {
+    for network in stale.iter().filter_map(RuleOwnerId::network) {
         failures.add(kernel.firewall().remove_from_zones(network));
     }
     failures.into_result().map(|()| stale)
 }
 
-fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleUserId>, Error> {
-    let mut users = kernel.firewall().users()?;
+fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
+    let mut users = kernel.firewall().rule_owners()?;
     let links = kernel.select_links(&|_| true)?;
     let mut marks = Marks::default();
     links.iter().for_each(|link| marks.add(link));
     users.retain(|user| !marks.has(&user.id));
 
     // A user is listed once for each port and address. One that may exist keeps all its rules.
-    let mut is_stale: HashMap<RuleUserId, bool> = HashMap::new();
+    let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
     for user in users {
         let device = find_device(kernel, &links, &user)?;
         let is_gone = device.is_none_or(|device| !may_be_behind(&links, device, &user));
         let is_own = user.is_traceable || (device.is_some() && marks.has_network_of(&user.id));
-        let is_placed = user.device.is_some() || user.address.is_some() || matches!(user.id, RuleUserId::Network(_));
+        let is_placed = user.device.is_some() || user.address.is_some() || matches!(user.id, RuleOwnerId::Network(_));
         *is_stale.entry(user.id).or_insert(true) &= is_gone && is_placed && (is_own || untraceable == Untraceable::All);
     }
     let mut stale = Vec::from_iter(is_stale.into_iter().filter_map(|(id, is_stale)| is_stale.then_some(id)));
@@ -134,23 +134,23 @@ impl Marks {
     }
 
     /// Whether a link has the mark of a user.
-    fn has(&self, id: &RuleUserId) -> bool {
+    fn has(&self, id: &RuleOwnerId) -> bool {
         match id {
-            RuleUserId::Network(name) => {
+            RuleOwnerId::Network(name) => {
                 [network_group(name), leaving_group(name)].iter().any(|group| self.groups.contains(group))
                     || self.overlays.contains(&shared_group(name))
                     || self.networks.contains(&OwnerTag::network_hash(name))
             }
-            RuleUserId::Endpoint { tag, .. } => self.tags.contains(tag),
-            RuleUserId::Container(Owner { network, container, .. }) => [Some(container.clone()), None]
+            RuleOwnerId::Endpoint { tag, .. } => self.tags.contains(tag),
+            RuleOwnerId::Container(Owner { network, container, .. }) => [Some(container.clone()), None]
                 .into_iter()
                 .any(|id| self.containers.contains(&(network_group(network), id))),
-            RuleUserId::Subnet { .. } => false,
+            RuleOwnerId::Subnet { .. } => false,
         }
     }
 
     /// Whether cnm has created a link for the user's network.
-    fn has_network_of(&self, id: &RuleUserId) -> bool {
+    fn has_network_of(&self, id: &RuleOwnerId) -> bool {
         id.network().is_some_and(|name| {
             [network_group(name), shared_group(name)].iter().any(|group| self.groups.contains(group))
         })
@@ -158,10 +158,10 @@ impl Marks {
 }
 
 /// The link of the host behind which a user's rules expect it.
-fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleUser) -> Result<Option<&'a Link>, Error> {
+fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleOwner) -> Result<Option<&'a Link>, Error> {
     Ok(match (&user.id, &user.device, user.address) {
         // Only the drivers of cnm share rules, and their links have marks.
-        (RuleUserId::Network(_) | RuleUserId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
+        (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
         (_, None, Some(address)) => {
             let index = find_link_to(kernel, address)?;
@@ -171,7 +171,7 @@ fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleUser) 
 }
 
 /// Whether a user whose mark no link has may be behind a device nevertheless.
-fn may_be_behind(links: &[Link], device: &Link, user: &RuleUser) -> bool {
+fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
         // The gateway of a VLAN. Its other end is a port of the bridge.
@@ -188,7 +188,7 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleUser) -> bool {
 
     let holder = find_port(&|address| Some(address) == user.address).map(|port| port.alias.as_str());
     match (&user.id, holder) {
-        (RuleUserId::Subnet { subnet, .. }, _) => {
+        (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {
                     may_be_foreign_endpoint(port)
@@ -197,10 +197,10 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleUser) -> bool {
                 })
         }
         // A plugin like Multus calls the driver with another name of the network than the chained plugins get.
-        (RuleUserId::Endpoint { tag, .. }, Some(alias)) => {
+        (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
             OwnerTag::read(alias).is_none_or(|one| one.endpoint == tag.endpoint)
         }
-        (RuleUserId::Container(owner), Some(alias)) => {
+        (RuleOwnerId::Container(owner), Some(alias)) => {
             Owner::of_alias(alias).is_none_or(|one| one.container == owner.container)
         }
         _ => ports().any(may_be_foreign_endpoint),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication, RuleUser, RuleUserId,
+    Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication, RuleOwner, RuleOwnerId,
 };
 
 /// One thing that the firewall should do. The backend decides which rules that takes.
@@ -309,7 +309,7 @@ pub trait Firewall {
     ///
     /// # Errors
     /// When the rules cannot be read.
-    fn users(&mut self) -> Result<Vec<RuleUser>, KernelError> {
+    fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         Ok(Vec::new())
     }
 
@@ -318,7 +318,7 @@ pub trait Firewall {
     ///
     /// # Errors
     /// What could not be deleted, after everything was tried.
-    fn remove_users(&mut self, _users: &[RuleUserId]) -> Result<(), KernelError> {
+    fn remove_rule_owners(&mut self, _users: &[RuleOwnerId]) -> Result<(), KernelError> {
         Ok(())
     }
 }

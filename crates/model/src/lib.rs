@@ -36,7 +36,7 @@ mod publish;
 mod resource;
 mod route;
 mod rule;
-mod rule_user;
+mod rule_owner;
 mod sandbox_routing;
 mod shaping;
 mod state_files;
@@ -76,7 +76,7 @@ pub use publish::{Hairpin, Protocol, Publication, PublishedPort, SetMark};
 pub use resource::{BridgeEntries, Resource, SharedResource, Sysctl};
 pub use route::{Address, Route};
 pub use rule::{RoutingRule, RuleAction};
-pub use rule_user::{RuleUser, RuleUserId};
+pub use rule_owner::{RuleOwner, RuleOwnerId};
 pub use sandbox_routing::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
 pub use shaping::{
     HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs, RateLimit, RootQdisc,

@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use firewall_settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
-    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleUser, RuleUserId,
+    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleOwner, RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -175,11 +175,11 @@ impl Firewall for HostFirewall {
         self.has_met_loaded_rules
     }
 
-    fn users(&mut self) -> Result<Vec<RuleUser>, KernelError> {
+    fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         self.list_users()
     }
 
-    fn remove_users(&mut self, users: &[RuleUserId]) -> Result<(), KernelError> {
+    fn remove_rule_owners(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.delete_users(users)
     }
 }

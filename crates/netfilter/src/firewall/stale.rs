@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleUser, RuleUserId};
+use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleOwner, RuleOwnerId};
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -23,7 +23,7 @@ const NAT: &str = "nat";
 
 impl HostFirewall {
     /// See [`Firewall::users`].
-    pub(super) fn list_users(&mut self) -> Result<Vec<RuleUser>, KernelError> {
+    pub(super) fn list_users(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         let (mut users, mut comments) = (Vec::new(), Vec::new());
         for program in find_programs(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
@@ -34,8 +34,9 @@ impl HostFirewall {
         for program in find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
-                users
-                    .extend(owners.iter().filter_map(|(owner, net)| RuleUser::of_comment(owner, "", Some(net.addr()))));
+                users.extend(
+                    owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
+                );
                 comments.extend(accept::list_comments(tables)?);
                 Ok(())
             })?;
@@ -48,19 +49,19 @@ impl HostFirewall {
         Ok(users)
     }
 
-    /// See [`Firewall::remove_users`].
-    pub(super) fn delete_users(&mut self, users: &[RuleUserId]) -> Result<(), KernelError> {
+    /// See [`Firewall::remove_rule_owners`].
+    pub(super) fn delete_users(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.upgrade()?;
         let (mut errors, mut redirections) = (Errors::default(), Vec::new());
         for user in users {
             match user {
-                RuleUserId::Network(network) => errors.add(self.remove_shared(network)),
-                RuleUserId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
-                RuleUserId::Container(owner) => {
+                RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
+                RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
+                RuleOwnerId::Container(owner) => {
                     errors.add(host_ports::remove(self.nft()?, owner, &mut redirections));
                     errors.add(masquerade::remove(self.nft()?, owner, &[]));
                 }
-                RuleUserId::Subnet { comment, .. } => {
+                RuleOwnerId::Subnet { comment, .. } => {
                     errors.add(delete_unrecorded(self.required_nft()?, parse_comment(comment).as_slice()));
                 }
             }
@@ -119,7 +120,7 @@ impl HostFirewall {
 
 /// The subnets with accept rules in the chains of other programs, but without their record in our table. `comments` are
 /// those of the rules in iptables.
-fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleUser>, KernelError> {
+fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
@@ -129,7 +130,7 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     let user = |ForwardAccept { device, subnet, comment, .. }| {
         let is_replaced = recorded.iter().any(|other| (&other.device, other.subnet) == (&device, subnet));
         let address = Some(subnet.addr()).filter(|_| subnet.prefix_len() == subnet.max_prefix_len());
-        RuleUser { id: RuleUserId::Subnet { subnet, comment, is_replaced }, device, address, is_traceable: true }
+        RuleOwner { id: RuleOwnerId::Subnet { subnet, comment, is_replaced }, device, address, is_traceable: true }
     };
     let unrecorded = comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str()));
     Ok(unrecorded.filter_map(|comment| parse_comment(comment)).map(user).collect())

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 use model::errno::{EADDRINUSE, ENOENT};
-use model::{Family, Hairpin, KernelError, Owner, Protocol, Publication, PublishedPort, RuleUser, SetMark};
+use model::{Family, Hairpin, KernelError, Owner, Protocol, Publication, PublishedPort, RuleOwner, SetMark};
 
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment, comment_with_ellipsis, quote};
@@ -390,7 +390,7 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
 }
 
 /// The containers that have published ports.
-pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleUser>, KernelError> {
+pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
         (rule.jump() == Some(&chain_of(&owner))).then_some(owner)
@@ -402,7 +402,7 @@ pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleUser>, Kerne
         // The reference plugin does not create the rule for loopback addresses.
         let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
-        users.extend(target.map(|one| RuleUser::of_container(owner, one.target.0, is_marked)));
+        users.extend(target.map(|one| RuleOwner::of_container(owner, one.target.0, is_marked)));
     }
     Ok(users)
 }

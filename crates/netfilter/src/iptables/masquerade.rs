@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::{Family, KernelError, Owner, RuleUser};
+use model::{Family, KernelError, Owner, RuleOwner};
 
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, comment};
@@ -107,10 +107,10 @@ fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (
 }
 
 /// The containers that are masqueraded.
-pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleUser>, KernelError> {
+pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let user = |rule: &Rule| {
         let (owner, address) = (Owner::of_iptables_comment(rule.comment()?)?, rule.source.as_ref()?.value.addr());
-        (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleUser::of_container(owner, address, false))
+        (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address, false))
     };
     Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| user(&jump.rule)).collect())
 }

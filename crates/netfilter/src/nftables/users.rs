@@ -6,7 +6,7 @@
 use std::ptr;
 
 use ipnet::IpNet;
-use model::{Intent, KernelError, Owner, OwnerTag, RuleUser};
+use model::{Intent, KernelError, Owner, OwnerTag, RuleOwner};
 
 use crate::forward_accept::InboundConnections;
 use crate::nftables::definition::{Scope, SharedChain, USERS};
@@ -16,13 +16,13 @@ use crate::nftables::{forwarding, masquerade};
 use crate::wire::{Element, Nft};
 
 /// The users of shared chains, overlays and checks of MAC addresses.
-pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleUser>, KernelError> {
+pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let of_chain = |user: &Element| {
         // The chain of an outdated layout has another name.
         let (device, subnet) = chain_of(user).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
-        RuleUser::of_comment(&user.comment, &device, subnet.map(|subnet| subnet.addr()))
+        RuleOwner::of_comment(&user.comment, &device, subnet.map(|subnet| subnet.addr()))
     };
-    let of_port = |source: &Element| RuleUser::of_comment(&source.comment, &netlink::read_text(&source.key), None);
+    let of_port = |source: &Element| RuleOwner::of_comment(&source.comment, &netlink::read_text(&source.key), None);
 
     let mut users = Vec::from_iter(nft.elements(&[&USERS, &OVERLAYS])?.iter().filter_map(of_chain));
     users.extend(nft.elements(&ENDPOINT_SETS)?.iter().filter_map(of_port));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cni::Error;
 use linux::Linux;
-use model::{Kernel, Netns, RuleUserId};
+use model::{Kernel, Netns, RuleOwnerId};
 use netfilter::GatewayRedirection;
 
 use crate::daemon_socket::Listener;
@@ -29,7 +29,7 @@ pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
 }
 
 /// Deletes the stale firewall rules of the selected users. Returns a sentence if there were some.
-pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleUserId) -> bool) -> Result<Option<String>, Error> {
+pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
     // A running resolver replaces its table itself.
     if matches!(Listener::at(&dns::Directory::unlocked().socket()), Listener::Absent) {
         GatewayRedirection::delete()?;
@@ -38,7 +38,7 @@ pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleUserId) -> bool) -> R
     Ok(describe(&users).map(|users| format!("deleted stale firewall rules: {users}")))
 }
 
-fn describe(users: &[RuleUserId]) -> Option<String> {
+fn describe(users: &[RuleOwnerId]) -> Option<String> {
     let names: BTreeSet<String> = users.iter().map(ToString::to_string).collect();
     (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }

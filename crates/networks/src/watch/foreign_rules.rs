@@ -6,7 +6,7 @@
 //! decide.
 
 use libcni::runtime::Runtime;
-use model::RuleUserId;
+use model::RuleOwnerId;
 
 use crate::store;
 
@@ -14,8 +14,8 @@ use crate::store;
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 
 /// Whether the DEL of another project's plugin may be deleting a user's rules.
-pub(super) fn is_foreign(runtime: &Runtime, user: &RuleUserId) -> bool {
-    let RuleUserId::Container(owner) = user else { return false };
+pub(super) fn is_foreign(runtime: &Runtime, user: &RuleOwnerId) -> bool {
+    let RuleOwnerId::Container(owner) = user else { return false };
     let mut kinds = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {
         kinds.retain(|kind| network.plugins.iter().any(|plugin| plugin.kind == *kind));

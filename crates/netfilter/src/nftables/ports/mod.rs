@@ -13,7 +13,7 @@ use std::mem;
 use std::net::SocketAddr;
 
 use model::errno::EADDRINUSE;
-use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication, RuleUser};
+use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication, RuleOwner};
 
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
@@ -244,8 +244,8 @@ pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, Kerne
 }
 
 /// The attachments that have published ports, some more than once.
-pub(crate) fn list_users(nft: &mut Nft) -> Result<Vec<RuleUser>, KernelError> {
-    let user = |entry: Entry| RuleUser::of_comment(&entry.comment, &entry.device, Some(entry.target));
+pub(crate) fn list_users(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
+    let user = |entry: Entry| RuleOwner::of_comment(&entry.comment, &entry.device, Some(entry.target));
     let mut users = Vec::from_iter(list_entries(nft)?.into_iter().filter_map(user));
     users.dedup();
     Ok(users)

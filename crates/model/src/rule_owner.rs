@@ -10,9 +10,9 @@ use crate::{Owner, OwnerTag};
 
 /// A user of firewall rules, and where the rules expect it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct RuleUser {
+pub struct RuleOwner {
     /// Who it is.
-    pub id: RuleUserId,
+    pub id: RuleOwnerId,
     /// The host's interface that leads to it, if the rules name one.
     pub device: Option<String>,
     /// Its address, if the rules name one.
@@ -24,7 +24,7 @@ pub struct RuleUser {
 
 /// What firewall rules say about their user.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum RuleUserId {
+pub enum RuleOwnerId {
     /// All endpoints of the network with this name.
     Network(String),
     /// One endpoint.
@@ -47,32 +47,32 @@ pub enum RuleUserId {
     },
 }
 
-impl RuleUser {
+impl RuleOwner {
     /// The user whose comment begins with an [`OwnerTag`]. `device` may be empty.
     #[must_use]
     pub fn of_comment(comment: &str, device: &str, address: Option<IpAddr>) -> Option<Self> {
         let tag = OwnerTag::read(comment)?;
         let network = comment.split_once(", net: ")?.1.split(',').next()?.to_owned();
         let id = if tag == OwnerTag::shared(&network) {
-            RuleUserId::Network(network)
+            RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
             // The name of the network was too long for the comment.
             return None;
         } else {
-            RuleUserId::Endpoint { tag, network }
+            RuleOwnerId::Endpoint { tag, network }
         };
-        let is_traceable = !device.is_empty() || matches!(id, RuleUserId::Network(_));
+        let is_traceable = !device.is_empty() || matches!(id, RuleOwnerId::Network(_));
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
     /// A container that has a chain in the table `nat` of iptables.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr, is_traceable: bool) -> Self {
-        Self { id: RuleUserId::Container(owner), device: None, address: Some(address), is_traceable }
+        Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable }
     }
 }
 
-impl RuleUserId {
+impl RuleOwnerId {
     /// The name of its network, if that is known.
     #[must_use]
     pub fn network(&self) -> Option<&str> {
@@ -85,7 +85,7 @@ impl RuleUserId {
     }
 }
 
-impl fmt::Display for RuleUserId {
+impl fmt::Display for RuleOwnerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Network(network) => write!(f, "network {network}"),
