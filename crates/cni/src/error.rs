@@ -1,6 +1,7 @@
 //! The error that a plugin returns to the container runtime (CNI specification 1.1.0, section 5, "Error").
 
 use std::fmt;
+use std::path::Path;
 
 /// The `code` of a CNI error. The specification defines the values below 100; plugins may use others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +104,12 @@ impl Error {
     #[must_use]
     pub fn internal(msg: impl Into<String>) -> Self {
         Self::new(Code::Internal, msg)
+    }
+
+    /// Creates the error `cannot VERB PATH: CAUSE` with code 5, for a failed operation on a file.
+    #[must_use]
+    pub fn io(verb: &str, path: impl AsRef<Path>, cause: impl fmt::Display) -> Self {
+        Self::new(Code::Io, format!("cannot {verb} {}: {cause}", path.as_ref().display()))
     }
 
     /// Replaces the details.

@@ -11,6 +11,7 @@
 //! | [`notify`] | reports to systemd that a daemon is ready |
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
+//! | [`message`] | shortens long lists in messages |
 //! | [`running`] | finds and signals processes that this one has not started |
 //! | [`upgrade`] | starts a daemon of an earlier release again |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
@@ -28,6 +29,7 @@ pub mod file;
 pub mod grace_period;
 pub mod lock;
 pub mod log;
+pub mod message;
 pub mod notify;
 pub mod process;
 pub mod programs;
