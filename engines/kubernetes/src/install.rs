@@ -1,7 +1,7 @@
 //! Copies the plugins of the pod network from the image to the node.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::Context;
 
@@ -12,30 +12,29 @@ const BINARIES: [(&str, &[&str]); 2] = [
     ("cnm", &["cnm"]),
 ];
 
-/// Installs the binaries of the directory `source` in `target`. Other files there stay.
+/// Installs the binaries of the directory `source` in `target`, and leaves the other files of `target` alone.
 ///
-/// Each file is replaced by a rename, so the runtime can call plugins meanwhile.
-///
-/// # Errors
-/// If a file cannot be read or written.
+/// Each file is replaced by a rename, so the runtime can call plugins meanwhile. Each plugin is a separate copy, as
+/// with `cnm install`: another DaemonSet's `cp` would write through a hard link, and replace all plugins at once.
 pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
-    let (copy, link) = (target.join(".cnm-copy"), target.join(".cnm-link"));
-    for (binary, names) in BINARIES {
-        // After a kill, they may be links of an installed plugin.
-        system::file::remove(&copy)?;
-        system::file::remove(&link)?;
+    let temporary = target.join(".cnm-copy");
+    // COMPAT(0.3.0): a killed installer leaves these two files as hard links to an installed plugin.
+    system::file::remove(&temporary)?;
+    system::file::remove(&target.join(".cnm-link"))?;
 
-        fs::copy(source.join(binary), &copy)
-            .and_then(|_| fs::File::open(&copy)?.sync_all())
-            .with_context(|| format!("copy {binary} to {}", target.display()))?;
+    for (binary, names) in BINARIES {
         for name in names {
-            fs::hard_link(&copy, &link)
-                .and_then(|()| fs::rename(&link, target.join(name)))
+            copy_atomically(&source.join(binary), &temporary, &target.join(name))
                 .with_context(|| format!("install {name} in {}", target.display()))?;
         }
-        fs::remove_file(&copy)?;
     }
     Ok(())
+}
+
+fn copy_atomically(source: &Path, temporary: &Path, target: &Path) -> io::Result<()> {
+    fs::copy(source, temporary)?;
+    fs::File::open(temporary)?.sync_all()?;
+    fs::rename(temporary, target)
 }
 
 #[cfg(test)]
@@ -57,5 +56,19 @@ mod tests {
         let read = |name| fs::read_to_string(node.path().join(name)).unwrap();
         assert_eq!(["bridge", "portmap", "cnm"].map(read), ["old", "cnm-plugins", "cnm"]);
         assert_eq!(fs::read_dir(node.path()).unwrap().count(), 9);
+    }
+
+    #[test]
+    fn another_installer_that_overwrites_one_plugin_leaves_the_rest_intact() {
+        let image = tempfile::tempdir().unwrap();
+        let node = tempfile::tempdir().unwrap();
+        for name in ["cnm", "cnm-plugins"] {
+            fs::write(image.path().join(name), name).unwrap();
+        }
+        install(image.path(), node.path()).unwrap();
+
+        fs::write(node.path().join("portmap"), "another project's portmap").unwrap();
+
+        assert_eq!(fs::read_to_string(node.path().join("ptp")).unwrap(), "cnm-plugins");
     }
 }
