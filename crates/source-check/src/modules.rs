@@ -171,7 +171,7 @@ impl<'a> Crate<'a> {
                 "self" => index,
                 "super" => self.modules[index].parent,
                 name => match self.modules[index].children.get(name) {
-                    // At the end of a path, the name may be that of a function which the module re-exports.
+                    // At the end of a path, the name may belong to a function which the module re-exports.
                     Some(child) if position + 1 < path.len() || !self.modules[index].uses.contains_key(name) => *child,
                     _ => match self.look_up(index, name, hops, trail)? {
                         Target::Module(module) => module,
@@ -185,7 +185,8 @@ impl<'a> Crate<'a> {
 
     /// What a name means in a module. `None` if it is not in this crate, or behind more re-exports than `hops`.
     fn look_up<'s>(&'s self, index: usize, name: &'s str, hops: usize, trail: &mut Trail<'s>) -> Option<Target> {
-        let (module, hops) = (&self.modules[index], hops.checked_sub(1)?);
+        let module = &self.modules[index];
+        let hops = hops.checked_sub(1)?;
         if let Some(path) = module.uses.get(name) {
             trail.push((index, name));
             return self.resolve(index, path, hops, trail);

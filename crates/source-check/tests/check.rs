@@ -146,7 +146,8 @@ fn plain_statements_and_test_code_pass() {
 
 #[test]
 fn a_pronoun_for_a_noun_is_found_across_lines() {
-    let found = problems(&[("lib.rs", "//! Those\n//! of the host."), ("page.md", "The MTU is that of eth0.")]);
+    let page = "The MTU is that of eth0.";
+    let found = problems(&[("lib.rs", "//! Those\n//! of the host."), ("page.md", page)]);
     let expected =
         ["src/lib.rs:2: repeat the noun instead of `those of`", "src/page.md:1: repeat the noun instead of `that of`"];
     assert_eq!(found, expected);

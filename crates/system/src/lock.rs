@@ -18,25 +18,26 @@ use nix::time::ClockId;
 use crate::user_namespace::run_path;
 
 /// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`,
-/// because every process that can open a file can lock it. Each endpoint has one byte, whose lock is independent of
-/// that of the file.
+/// because every process that can open a file can lock it. Each endpoint also has a byte-range lock in this file,
+/// which is independent of the flock(2) on the whole file.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
-/// Prevents that two `cnm` commands change the same sandbox. Each sandbox has one byte, which is locked.
-const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
-/// Prevents that a `cnm` command removes a network, or what is left in it, while another one connects a container to
-/// it. Each network has one byte, which is locked, and so has each member of a zone of firewalld.
-const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
+/// Keeps two `cnm` commands from changing a sandbox at once. Each sandbox has a byte-range lock in this file.
+pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
+/// Keeps a `cnm` command from removing or pruning a network while another command connects a container to it.
+///
+/// Each network has a byte-range lock in this file, and so has each member of a firewalld zone.
+pub const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
 /// The files of all locks.
 pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_LOCK];
-/// The directory of the files if `/run` is read-only.
-const OTHER_DIRECTORY: &str = "/var/lib/cni/";
+/// The directory of the lock files if `/run` is read-only.
+const FALLBACK_DIRECTORY: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
 /// error that names the holder.
-const TIME_LIMIT: Duration = Duration::from_secs(30);
-/// The timeout that replaces [`TIME_LIMIT`] in this process.
-static OWN_TIME_LIMIT: OnceLock<Duration> = OnceLock::new();
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout that replaces [`TIMEOUT`] in this process.
+static PROCESS_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 /// How often the wait is interrupted to check the timeout.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether this process has reached the timeout, and has got no lock since. The clean-up after a failed ADD needs
@@ -46,7 +47,7 @@ static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 /// The kind of a lock.
 #[derive(Debug, Clone, Copy)]
 enum Lock {
-    /// flock(2).
+    /// A lock on the whole file, by flock(2).
     File(LockMode),
     /// `F_OFD_SETLK` of fcntl(2) for the byte at this offset. The file can be shorter.
     Byte(libc::off_t, LockMode),
@@ -58,7 +59,7 @@ impl Lock {
         match self {
             Self::File(LockMode::Shared) => Ok(file.try_lock_shared()?),
             Self::File(LockMode::Exclusive) => Ok(file.try_lock()?),
-            Self::Byte(offset, mode) => lock_byte(file, offset, mode, false),
+            Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Fail),
         }
     }
 
@@ -67,17 +68,24 @@ impl Lock {
         match self {
             Self::File(LockMode::Shared) => file.lock_shared(),
             Self::File(LockMode::Exclusive) => file.lock(),
-            Self::Byte(offset, mode) => lock_byte(file, offset, mode, true),
+            Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Wait),
         }
     }
 }
 
-/// The byte that stands for a number. A 32-bit `off_t` keeps its low bits.
+/// Turns an inode number or a hash into the offset of a byte-range lock. A 32-bit `off_t` keeps the low bits.
 const fn byte_offset(number: u64) -> libc::off_t {
     number as libc::off_t & libc::off_t::MAX
 }
 
-fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, wait: bool) -> io::Result<()> {
+/// What to do if another process holds a lock.
+#[derive(Clone, Copy)]
+enum IfHeld {
+    Fail,
+    Wait,
+}
+
+fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) -> io::Result<()> {
     let kind = match mode {
         LockMode::Shared => libc::F_RDLCK,
         LockMode::Exclusive => libc::F_WRLCK,
@@ -89,18 +97,21 @@ fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, wait: bool) -> io
         l_len: 1,
         l_pid: 0,
     };
-    let command = if wait { FcntlArg::F_OFD_SETLKW(&range) } else { FcntlArg::F_OFD_SETLK(&range) };
+    let command = match if_held {
+        IfHeld::Wait => FcntlArg::F_OFD_SETLKW(&range),
+        IfHeld::Fail => FcntlArg::F_OFD_SETLK(&range),
+    };
     Ok(fcntl(file, command).map(drop)?)
 }
 
 /// Sets the timeout of all locks in this process, for a daemon that has other work and tries again. Only the first call
 /// counts.
 pub fn set_timeout(timeout: Duration) {
-    OWN_TIME_LIMIT.get_or_init(|| timeout);
+    PROCESS_TIMEOUT.get_or_init(|| timeout);
 }
 
-fn time_limit() -> Duration {
-    OWN_TIME_LIMIT.get().copied().unwrap_or(TIME_LIMIT)
+fn timeout() -> Duration {
+    PROCESS_TIMEOUT.get().copied().unwrap_or(TIMEOUT)
 }
 
 /// Takes the host lock. It is released when the returned file is closed.
@@ -129,8 +140,8 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
     open_and_lock(SANDBOX_LOCKS, Lock::Byte(byte_offset(inode), LockMode::Exclusive))
 }
 
-/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove the network or
-/// what is left in it. The lock is released when the returned file is closed.
+/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove or prune
+/// the network. The lock is released when the returned file is closed.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -162,7 +173,7 @@ pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
 /// # Errors
 /// `TimedOut` if another process holds the lock for more than 30 seconds. The text names the process.
 pub fn lock_file(file: &File) -> io::Result<()> {
-    acquire(file, Lock::File(LockMode::Exclusive), time_limit())
+    acquire(file, Lock::File(LockMode::Exclusive), timeout())
 }
 
 /// Opens a file that only root can open, or creates it.
@@ -176,10 +187,10 @@ fn open(path: &str) -> Result<File, KernelError> {
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };
-    let other = path.replacen("/run/", OTHER_DIRECTORY, 1);
+    let other = path.replacen("/run/", FALLBACK_DIRECTORY, 1);
     if let Err(error) = &opened
         && error.kind() == io::ErrorKind::ReadOnlyFilesystem
-        && let Ok(file) = fs::create_dir_all(OTHER_DIRECTORY).and_then(|()| options.open(&other))
+        && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&other))
     {
         eprintln!("warning: /run is read-only; the lock is {other}, which plugins that can write to /run do not see");
         return Ok(file);
@@ -190,7 +201,7 @@ fn open(path: &str) -> Result<File, KernelError> {
 /// Opens a file and locks it.
 fn open_and_lock(path: &str, lock: Lock) -> Result<File, KernelError> {
     let file = open(path)?;
-    let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { time_limit() };
+    let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { timeout() };
     let locked = acquire(&file, lock, limit);
     TIMED_OUT.store(locked.is_err(), Ordering::Relaxed);
     locked.map(|()| file).map_err(|error| KernelError::io(format!("lock {path}"), &error))
@@ -210,8 +221,11 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
             other => return other,
         }
     }
-    // For `F_OFD_SETLK`, the kernel does not show the process.
-    let holder = matches!(lock, Lock::File(_)).then(|| holder(file)).flatten();
+    // For `F_OFD_SETLK`, the kernel does not show which process holds the lock.
+    let holder = match lock {
+        Lock::File(_) => holder(file),
+        Lock::Byte(..) => None,
+    };
     let text =
         format!("{} has had the lock for {} seconds", holder.as_deref().unwrap_or("another process"), limit.as_secs());
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -232,7 +246,8 @@ impl Alarm {
         // With musl, nix has no event for a single thread.
         const SIGEV_THREAD_ID: libc::c_int = 4;
         let mut event = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGALRM, si_value: 0 }).sigevent();
-        (event.sigev_notify, event.sigev_notify_thread_id) = (SIGEV_THREAD_ID, nix::unistd::gettid().as_raw());
+        event.sigev_notify = SIGEV_THREAD_ID;
+        event.sigev_notify_thread_id = nix::unistd::gettid().as_raw();
         let mut timer = Timer::new(ClockId::CLOCK_MONOTONIC, SigEvent::from(&event))?;
         let period = TimeSpec::from_duration(period.max(Duration::from_millis(1)));
         timer.set(Expiration::IntervalDelayed(period, period), TimerSetTimeFlags::empty())?;
@@ -247,11 +262,9 @@ fn holder(file: &File) -> Option<String> {
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first
     // number.
-    let process = locks.lines().find_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let kind = words.next().filter(|kind| *kind != "->")?;
-        let [_, _, process, file_id] = [words.next()?, words.next()?, words.next()?, words.next()?];
-        (kind == "FLOCK" && file_id == id).then(|| process.to_owned())
+    let process = locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, "FLOCK", _, _, process, file_id, ..] if file_id == id => Some(process),
+        _ => None,
     })?;
     let name = fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
     Some(format!("process {process} ({})", name.trim_end()))
@@ -279,10 +292,10 @@ mod tests {
     fn a_waiting_process_gets_the_lock_when_it_is_released() {
         let path = std::env::temp_dir().join(format!("cnm-lock-released-{}", std::process::id()));
         let (holder, waiter, other) = (create(&path), create(&path), create(&path));
-        acquire(&holder, Lock::Byte(1, LockMode::Exclusive), TIME_LIMIT).unwrap();
-        acquire(&other, Lock::Byte(2, LockMode::Exclusive), TIME_LIMIT).unwrap();
+        acquire(&holder, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
+        acquire(&other, Lock::Byte(2, LockMode::Exclusive), TIMEOUT).unwrap();
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| acquire(&waiter, Lock::Byte(1, LockMode::Exclusive), TIME_LIMIT));
+            let waiting = scope.spawn(|| acquire(&waiter, Lock::Byte(1, LockMode::Exclusive), TIMEOUT));
             drop(holder);
             waiting.join().unwrap().unwrap();
         });

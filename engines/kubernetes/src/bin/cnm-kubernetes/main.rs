@@ -17,12 +17,13 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use cnm_kubernetes::settings::Settings;
 use nix::mount::{MsFlags, mount};
+use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
 const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive";
 /// The locks that the manifest mounts, because the plugins of the node take them, too.
-const LOCKS: [&str; 3] = ["/run/cnm.lock", "/run/cnm-networks.lock", "/run/cnm-sandboxes.lock"];
+const LOCKS: [&str; 3] = [HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS];
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
