@@ -6,17 +6,21 @@ use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 
 use crate::device::{self, OWNER};
 
-/// The smallest subnets that contain the `podCIDRs`. One from a single `--cluster-cidr` is never larger than that.
-/// Distant ones, like 10.0.0.0/24 and 172.16.0.0/24, are not joined.
+/// The longest alias of a link: `IFALIASZ` without the final NUL.
+const MAX_ALIAS_BYTES: usize = 255;
+/// Accept rules are never made for subnets larger than these prefix lengths.
+const SHORTEST_IPV4_PREFIX: u8 = 8;
+const SHORTEST_IPV6_PREFIX: u8 = 32;
+
+/// Joins `podCIDRs` into a few larger subnets, so that few accept rules cover all pods.
+///
+/// If the `podCIDRs` come from one `--cluster-cidr`, the result is never larger than that subnet.
+/// Distant subnets, like 10.0.0.0/24 and 172.16.0.0/24, are not joined.
 pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = Vec::new();
     for pod_cidr in pod_cidrs {
-        let shortest = if pod_cidr.addr().is_ipv4() { 8 } else { 32 };
-        let widened = subnets.iter().enumerate().find_map(|(index, subnet)| {
-            let larger =
-                std::iter::successors(Some(*subnet), |net| net.supernet().filter(|net| net.prefix_len() >= shortest));
-            larger.map(|net| (index, net)).find(|(_, net)| net.contains(&pod_cidr))
-        });
+        let widened =
+            subnets.iter().enumerate().find_map(|(index, subnet)| Some((index, common_supernet(*subnet, pod_cidr)?)));
         match widened {
             Some((index, subnet)) => subnets[index] = subnet,
             None => subnets.push(pod_cidr.trunc()),
@@ -26,12 +30,27 @@ pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     subnets
 }
 
-/// Accepts these subnets, and no others. The alias of the tunnel records them. Returns the number of changes.
+/// Returns the smallest subnet that contains both subnets. `None` if it would be too large for an accept rule.
+fn common_supernet(first: IpNet, second: IpNet) -> Option<IpNet> {
+    let shortest_prefix = if second.addr().is_ipv4() { SHORTEST_IPV4_PREFIX } else { SHORTEST_IPV6_PREFIX };
+    let mut supernet = first;
+    while !supernet.contains(&second) {
+        if supernet.prefix_len() <= shortest_prefix {
+            return None;
+        }
+        supernet = supernet.supernet()?;
+    }
+    Some(supernet)
+}
+
+/// Installs accept rules for exactly `subnets`, and returns the number of changes.
+///
+/// The tunnel's alias records the subnets, so that a later call notices outdated rules.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
     let owner = Owner::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
     let mut alias = format!("pods in {}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
-    alias.truncate(255);
+    alias.truncate(MAX_ALIAS_BYTES);
     if tunnel.alias == alias && kernel.firewall().compare(&owner, &intents)?.is_empty() {
         return Ok(0);
     }
@@ -47,7 +66,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     Ok(1)
 }
 
-/// Deletes the rules.
+/// Deletes the accept rules for pods, and removes the pods' subnets from firewalld's zones.
 pub(crate) fn remove(kernel: &mut Linux) -> anyhow::Result<()> {
     HostLock::take(kernel, LockMode::Exclusive)?.kernel().firewall().remove_shared(OWNER)?;
     Ok(kernel.firewall().remove_from_zones(OWNER)?)

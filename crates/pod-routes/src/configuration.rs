@@ -6,12 +6,14 @@ use serde_json::{Value, json};
 /// The name of the pod network.
 pub const NETWORK: &str = "cluster-pods";
 
-/// The configuration for a node with these `podCIDRs`.
+/// Returns the CNI configuration list for a node with these `podCIDRs`.
 #[must_use]
 pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
     let ranges = Vec::from_iter(pod_cidrs.iter().map(|subnet| json!([{"subnet": subnet}])));
-    let default = |subnet: &IpNet| json!({"dst": if subnet.addr().is_ipv6() { "::/0" } else { "0.0.0.0/0" }});
-    let ipam = json!({"type": "host-local", "ranges": ranges, "routes": Vec::from_iter(pod_cidrs.iter().map(default))});
+    let default_route = |subnet: &IpNet| json!({"dst": if subnet.addr().is_ipv6() { "::/0" } else { "0.0.0.0/0" }});
+    let routes = Vec::from_iter(pod_cidrs.iter().map(default_route));
+    let ipam = json!({"type": "host-local", "ranges": ranges, "routes": routes});
+
     json!({
         "cniVersion": "1.0.0",
         "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],

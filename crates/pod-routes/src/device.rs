@@ -1,9 +1,10 @@
-//! The tunnel device. It has the gateway addresses, so that a node without pods has them, too.
+//! The tunnel device. It holds the node's gateway addresses, so that other nodes can ping a node that has no pods.
 
 use std::fs::File;
 use std::io::Read;
 use std::net::IpAddr;
 
+use agent_protocol::VXLAN_PORT;
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
 use linux::Linux;
@@ -16,18 +17,29 @@ use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
 use crate::node::Mode;
 
-/// The owner of the device and of the accept rules. Under the name of the pod network, the last DEL would delete them.
+/// The network name that marks the tunnel device and the accept rules as cnm's.
+///
+/// It differs from the pod network's name, because the DEL of the last pod deletes what that network owns.
 pub(crate) const OWNER: &str = "cluster-nodes";
 pub(crate) const VXLAN: &str = "vxpods";
 pub(crate) const WIREGUARD: &str = "wgpods";
-/// The overlay of 0.2.0 has 244.
+/// The VNI of the routed network. It differs from 244, which the overlay mode uses.
 pub(crate) const VNI: u32 = 245;
+const WIREGUARD_PORT: u16 = 4796;
+
+// The sizes of a tunnel packet's headers, in bytes.
+const IPV4_HEADER: u32 = 20;
+const IPV6_HEADER: u32 = 40;
+const UDP_HEADER: u32 = 8;
+const VXLAN_HEADER: u32 = 8;
+const ETHERNET_HEADER: u32 = 14;
+const WIREGUARD_HEADER_AND_TAG: u32 = 32;
 
 impl Mode {
     /// The UDP port of the tunnel.
     #[must_use]
     pub const fn port(self) -> u16 {
-        if matches!(self, Self::Wireguard) { 4796 } else { 4789 }
+        if matches!(self, Self::Wireguard) { WIREGUARD_PORT } else { VXLAN_PORT }
     }
 
     pub(crate) const fn device(self) -> &'static str {
@@ -36,38 +48,46 @@ impl Mode {
 
     /// The bytes that the tunnel adds to each packet.
     pub(crate) const fn overhead(self, address: IpAddr) -> u32 {
-        (if address.is_ipv4() { 20 } else { 40 }) + 8 + if matches!(self, Self::Wireguard) { 32 } else { 8 + 14 }
+        let ip_header = if address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
+        let tunnel_headers = match self {
+            Self::Wireguard => WIREGUARD_HEADER_AND_TAG,
+            _ => VXLAN_HEADER + ETHERNET_HEADER,
+        };
+        ip_header + UDP_HEADER + tunnel_headers
     }
 }
 
-/// The link by which this node reaches the others.
+/// The link by which this node reaches the other nodes.
 pub(crate) struct Uplink {
     pub(crate) link: Link,
-    /// Those of the node's addresses that it has, with their prefix lengths.
+    /// The node's addresses that are on this link, with their prefix lengths.
     pub(crate) addresses: Vec<IpNet>,
 }
 
 impl Uplink {
     /// Finds the link with the first of the node's addresses.
     pub(crate) fn find(kernel: &mut Linux, addresses: &[IpAddr]) -> anyhow::Result<Self> {
-        let mut all = kernel.all_addresses(Netns::Host)?;
-        all.retain(|(_, net)| addresses.contains(&net.addr()));
-        let holder = all.iter().find(|(_, net)| net.addr() == addresses[0]).map(|(index, _)| LinkName::Index(*index));
-        let Some(link) = holder.map(|index| kernel.link(Netns::Host, &index)).transpose()?.flatten() else {
+        let mut assigned = kernel.all_addresses(Netns::Host)?;
+        assigned.retain(|(_, net)| addresses.contains(&net.addr()));
+        let link = match assigned.iter().find(|(_, net)| net.addr() == addresses[0]) {
+            Some((index, _)) => kernel.link(Netns::Host, &LinkName::Index(*index))?,
+            None => None,
+        };
+        let Some(link) = link else {
             bail!(
-                "no interface has {}, the address of this node in the API; correct --node-ip of kubelet",
+                "no interface has {}, the address of this node in the API; correct kubelet's --node-ip",
                 addresses[0]
             );
         };
 
-        // Packets do not leave by lo, which has the address if the node has several uplinks.
+        // A node with several uplinks may have its address on lo. Its packets then leave by the default route.
         let link = if link.name == "lo" { kernel.default_link(Netns::Host)?.unwrap_or(link) } else { link };
-        let addresses = all.into_iter().filter(|(index, _)| *index == link.index).map(|(_, net)| net).collect();
+        let addresses = assigned.into_iter().filter(|(index, _)| *index == link.index).map(|(_, net)| net).collect();
         Ok(Self { link, addresses })
     }
 }
 
-/// The device with this name, if cnm has created it.
+/// Returns the device with this name, if cnm has created it.
 pub(crate) fn find(kernel: &mut Linux, name: &str) -> anyhow::Result<Option<Link>> {
     Ok(kernel.link(Netns::Host, &LinkName::Name(name.into()))?.filter(|link| link.group == network_group(OWNER)))
 }
@@ -84,10 +104,10 @@ pub(crate) fn apply(kernel: &mut Linux, changes: &[Change]) -> anyhow::Result<us
     Ok(changes.len())
 }
 
-/// Finds or creates the device of a mode, and deletes that of the other. A new one is down.
+/// Finds or creates the tunnel device that `mode` needs, and deletes another mode's device. A new device is down.
 pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, mac: Mac) -> anyhow::Result<Link> {
     let vxlan = Vxlan { vni: VNI, port: mode.port(), local: address, group: None, underlay: 0, learning: false };
-    let (kind, mac, other) = match mode {
+    let (kind, mac, unused_device) = match mode {
         Mode::Wireguard => (LinkKind::Other("wireguard".into()), None, VXLAN),
         _ => (LinkKind::Vxlan(vxlan), Some(mac), WIREGUARD),
     };
@@ -100,23 +120,27 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, mac: Mac) 
         created?;
     }
 
-    // If the new mode fails, the pods stay connected by the old one.
-    delete(kernel, other)?;
+    // The previous mode's device is deleted last, so the pods stay connected if the new device cannot be created.
+    delete(kernel, unused_device)?;
     find(kernel, name)?.with_context(|| format!("another program has deleted {name}"))
 }
 
-/// Gives the WireGuard device its port and a private key. Only the device has that key.
+/// Returns the public key of the WireGuard device. A new device first gets its port and a random private key.
+///
+/// The private key is stored only in the kernel.
 pub(crate) fn public_key() -> anyhow::Result<PublicKey> {
-    let (mut socket, port) = (WireGuard::open()?, Mode::Wireguard.port());
+    let mut socket = WireGuard::open()?;
     let settings = socket.read(WIREGUARD)?;
-    if let Some(key) = settings.public_key.filter(|_| settings.port == port) {
+    if let Some(key) = settings.public_key
+        && settings.port == WIREGUARD_PORT
+    {
         return Ok(key);
     }
 
     let mut key = [0; KEY_SIZE];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut key)).context("read /dev/urandom")?;
-    socket.configure(WIREGUARD, Some(key), port)?;
-    socket.read(WIREGUARD)?.public_key.context("the kernel has not stored the key of WireGuard")
+    socket.configure(WIREGUARD, Some(key), WIREGUARD_PORT)?;
+    socket.read(WIREGUARD)?.public_key.context("the kernel has not stored the WireGuard key")
 }
 
 /// Brings the device up, with its MTU and the gateway addresses. Returns the number of changes.
@@ -129,13 +153,19 @@ pub(crate) fn configure(
 ) -> anyhow::Result<usize> {
     let name = || LinkName::Name(link.name.clone());
     let mut changes = Vec::new();
-    changes.extend((link.name == VXLAN && link.mac != Some(mac)).then(|| Change::Mac(name(), mac)));
-    changes.extend((link.mtu != mtu).then(|| Change::Mtu(name(), mtu)));
-    changes.extend((!link.up).then(|| Change::Up(name(), true)));
+    if link.name == VXLAN && link.mac != Some(mac) {
+        changes.push(Change::Mac(name(), mac));
+    }
+    if link.mtu != mtu {
+        changes.push(Change::Mtu(name(), mtu));
+    }
+    if !link.up {
+        changes.push(Change::Up(name(), true));
+    }
 
     let gateways = Vec::from_iter(pod_cidrs.iter().copied().filter_map(first_address).map(IpNet::from));
     let existing = kernel.addresses(Netns::Host, link.index)?;
-    // The kernel deletes the routes of a link together with its last address, so the new ones come first.
+    // The kernel deletes the routes of a link together with its last address, so add addresses before deleting any.
     let missing = gateways.iter().filter(|gateway| !existing.contains(gateway));
     changes.extend(missing.map(|net| Change::AddAddress(name(), Address::new(*net, true))));
     let stale = existing.iter().filter(|net| net.prefix_len() == net.max_prefix_len() && !gateways.contains(net));

@@ -1,4 +1,4 @@
-//! The entries of the kernel that lead to other nodes.
+//! The routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,24 +14,29 @@ use crate::device::{self, WIREGUARD};
 use crate::node::Mode;
 use crate::peer::{Path, Peer};
 
-/// The metric by which the routes of cnm are known. Those of type `unreachable` have the next one.
+/// The metric that marks a route as cnm's.
 const METRIC: u32 = 24_500;
+/// The metric of cnm's routes of type `unreachable`. They apply only if the subnet has no working route.
+const UNREACHABLE_METRIC: u32 = METRIC + 1;
+/// The link index of a route that leaves by no link, such as `unreachable` or `blackhole`.
+pub(crate) const NO_LINK: u32 = 0;
 
 /// Whether cnm has created a route of the main table.
-pub(crate) fn is_own(route: &Route) -> bool {
-    route.priority == metric(route.link)
+fn is_own(route: &Route) -> bool {
+    let own_metric = if route.link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
+    route.priority == own_metric
 }
 
-/// Whether a route of another program wins against that of cnm to a `podCIDR`.
-pub(crate) fn takes_packets_of(route: &Route, pod_cidr: IpNet) -> bool {
-    !is_own(route) && pod_cidr.contains(&route.dst) && (route.dst != pod_cidr || route.priority < METRIC)
+/// Whether `route` belongs to another program, and wins against cnm's route to `pod_cidr`.
+pub(crate) fn overrides_pod_route(route: &Route, pod_cidr: IpNet) -> bool {
+    if is_own(route) || !pod_cidr.contains(&route.dst) {
+        return false;
+    }
+    let is_more_specific = route.dst != pod_cidr;
+    is_more_specific || route.priority < METRIC
 }
 
-fn metric(link: u32) -> u32 {
-    METRIC + u32::from(link == 0)
-}
-
-/// The links by which the routes leave.
+/// The indexes of the links by which packets to other nodes leave, and the mode of the tunnel.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Links {
     pub(crate) mode: Mode,
@@ -39,69 +44,128 @@ pub(crate) struct Links {
     pub(crate) uplink: u32,
 }
 
-/// The entries for some nodes.
+/// cnm's route to a `podCIDR`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PodRoute {
+    subnet: IpNet,
+    next_hop: NextHop,
+}
+
+/// Where a route sends its packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum NextHop {
+    /// The packets are refused with an ICMP error.
+    Unreachable,
+    /// The packets leave by the link with this index, which needs no gateway.
+    Link(u32),
+    /// The packets go to a gateway on the link with this index.
+    Gateway { address: IpAddr, link: u32 },
+}
+
+impl PodRoute {
+    fn from_kernel(route: &Route) -> Self {
+        let next_hop = match route.gateway {
+            Some(address) => NextHop::Gateway { address, link: route.link },
+            None if route.link == NO_LINK => NextHop::Unreachable,
+            None => NextHop::Link(route.link),
+        };
+        Self { subnet: route.dst, next_hop }
+    }
+
+    fn to_kernel(self, tunnel: u32) -> Route {
+        let route = Route { priority: METRIC, ..Route::new(self.subnet, None) };
+        match self.next_hop {
+            NextHop::Unreachable => Route { link: NO_LINK, priority: UNREACHABLE_METRIC, ..route },
+            NextHop::Link(link) => Route { link, ..route },
+            // The tunnel has no subnet that contains a peer's gateway address, so the route needs `onlink`.
+            NextHop::Gateway { address, link } => {
+                Route { link, onlink: link == tunnel, priority: METRIC, ..Route::new(self.subnet, Some(address)) }
+            }
+        }
+    }
+}
+
+/// What the WireGuard device knows about another node.
+#[derive(Debug, PartialEq)]
+struct WireguardPeer {
+    endpoint: Option<SocketAddr>,
+    allowed_ips: BTreeSet<IpNet>,
+}
+
+/// The kernel's entries that lead to a set of nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
-    /// Destination, next hop, and the index of the link: 0 for `unreachable`.
-    routes: BTreeSet<(IpNet, Option<IpAddr>, u32)>,
+    routes: BTreeSet<PodRoute>,
+    /// The MAC address for each node's gateway address.
     neighbours: BTreeMap<IpAddr, Mac>,
-    /// The node behind each MAC address.
+    /// The node's address for the MAC address of each VXLAN device.
     fdb: BTreeMap<[u8; 6], IpAddr>,
-    /// The peers of WireGuard, with their endpoint and their allowed addresses.
-    keys: BTreeMap<PublicKey, (Option<SocketAddr>, BTreeSet<IpNet>)>,
+    wireguard_peers: BTreeMap<PublicKey, WireguardPeer>,
+    /// The elements of the nftables sets. `PodTable` reads and writes them.
     pub(crate) elements: PodElements,
 }
 
 impl Entries {
-    /// What some nodes need.
-    pub(crate) fn of<'a>(links: Links, peers: impl IntoIterator<Item = &'a Peer>) -> Self {
+    /// Returns the entries that are needed to reach `peers`.
+    pub(crate) fn for_peers<'a>(links: Links, peers: impl IntoIterator<Item = &'a Peer>) -> Self {
         let mut entries = Self::default();
         for peer in peers {
             entries.elements.nodes.extend(peer.address);
-            peer.routes.iter().for_each(|(subnet, path)| entries.add(links, peer, *subnet, *path));
+            for (subnet, path) in &peer.routes {
+                entries.add_path(links, peer, *subnet, *path);
+            }
         }
         entries
     }
 
-    fn add(&mut self, links: Links, peer: &Peer, subnet: IpNet, path: Path) {
-        match (path, peer.address.zip(first_address(subnet)), peer.public_key) {
-            (Path::Unreachable, ..) | (_, None, _) => self.refuse(subnet),
-            (Path::Direct(hop), ..) => {
-                self.routes.insert((subnet, Some(hop), links.uplink));
+    fn add_path(&mut self, links: Links, peer: &Peer, subnet: IpNet, path: Path) {
+        let (Some(node_address), Some(gateway)) = (peer.address, first_address(subnet)) else {
+            self.add_unreachable_route(subnet);
+            return;
+        };
+
+        let next_hop = match (path, peer.public_key) {
+            (Path::Unreachable, _) => NextHop::Unreachable,
+            (Path::Direct(address), _) => {
                 self.elements.direct.insert(subnet);
+                NextHop::Gateway { address, link: links.uplink }
             }
-            (Path::Tunnel, Some((address, _)), Some(key)) if links.mode == Mode::Wireguard => {
-                let endpoint = SocketAddr::new(address, links.mode.port());
-                self.keys.entry(key).or_insert((Some(endpoint), BTreeSet::new())).1.insert(subnet);
-                self.routes.insert((subnet, None, links.tunnel));
-                // Without the device, the packets would take the default route unencrypted.
-                self.refuse(subnet);
+            (Path::Tunnel, Some(key)) if links.mode == Mode::Wireguard => {
+                let endpoint = Some(SocketAddr::new(node_address, links.mode.port()));
+                let new_peer = WireguardPeer { endpoint, allowed_ips: BTreeSet::new() };
+                self.wireguard_peers.entry(key).or_insert(new_peer).allowed_ips.insert(subnet);
+                // If the WireGuard device is deleted, the packets must not take the default route unencrypted.
+                self.add_unreachable_route(subnet);
+                NextHop::Link(links.tunnel)
             }
-            (Path::Tunnel, Some((address, gateway)), _) => {
-                self.fdb.insert(peer.mac.0, address);
+            (Path::Tunnel, _) => {
+                self.fdb.insert(peer.mac.0, node_address);
                 self.neighbours.insert(gateway, peer.mac);
-                self.routes.insert((subnet, Some(gateway), links.tunnel));
+                NextHop::Gateway { address: gateway, link: links.tunnel }
             }
-        }
+        };
+        self.routes.insert(PodRoute { subnet, next_hop });
     }
 
-    /// Adds a route of type `unreachable`, which keeps packets to a subnet from the default route.
-    pub(crate) fn refuse(&mut self, subnet: IpNet) {
-        self.routes.insert((subnet, None, 0));
+    /// Adds a route of type `unreachable`, so that packets to `subnet` never take the default route.
+    pub(crate) fn add_unreachable_route(&mut self, subnet: IpNet) {
+        self.routes.insert(PodRoute { subnet, next_hop: NextHop::Unreachable });
     }
 
-    /// The routes of cnm among those of the main table.
-    pub(crate) fn of_routes(routes: &[Route]) -> Self {
-        let routes = routes.iter().filter(|route| is_own(route)).map(|route| (route.dst, route.gateway, route.link));
+    /// Picks cnm's routes from the routes of the main table.
+    pub(crate) fn from_routes(main_routes: &[Route]) -> Self {
+        let routes = main_routes.iter().filter(|route| is_own(route)).map(PodRoute::from_kernel);
         Self { routes: routes.collect(), ..Self::default() }
     }
 
-    /// What the kernel has, without the elements. `routes` are those of the main table.
-    pub(crate) fn read(kernel: &mut Linux, links: Links, routes: &[Route]) -> anyhow::Result<Self> {
-        let mut entries = Self::of_routes(routes);
+    /// Reads the entries that the kernel has, except the elements of nftables sets.
+    pub(crate) fn read(kernel: &mut Linux, links: Links, main_routes: &[Route]) -> anyhow::Result<Self> {
+        let mut entries = Self::from_routes(main_routes);
         if links.mode == Mode::Wireguard {
-            let peers = WireGuard::open()?.read(WIREGUARD)?.peers.into_iter();
-            entries.keys = peers.map(|(key, peer)| (key, (peer.endpoint, peer.addresses))).collect();
+            for (key, peer) in WireGuard::open()?.read(WIREGUARD)?.peers {
+                let peer = WireguardPeer { endpoint: peer.endpoint, allowed_ips: peer.addresses };
+                entries.wireguard_peers.insert(key, peer);
+            }
         } else {
             let neighbours = kernel.neighbours(Netns::Host, links.tunnel)?.into_iter();
             entries.neighbours = neighbours.map(|Neighbour { ip, mac }| (ip, mac)).collect();
@@ -111,39 +175,56 @@ impl Entries {
         Ok(entries)
     }
 
-    /// Replaces these entries by `new` ones, except the elements. Returns the number of changes.
+    /// Changes the kernel from these entries to `new`, except in nftables sets. Returns the number of changes.
     pub(crate) fn replace(&self, kernel: &mut Linux, tunnel: u32, new: &Self) -> anyhow::Result<usize> {
-        let removal = || PeerChange { remove: true, ..PeerChange::default() };
-        let mut peers = Vec::from_iter(removed(&self.keys, &new.keys).map(|(key, _)| (*key, removal())));
-        peers.extend(changed(&self.keys, &new.keys).map(|(key, (endpoint, addresses))| {
-            (*key, PeerChange { endpoint: *endpoint, addresses: Some(addresses.clone()), ..PeerChange::default() })
-        }));
-        if !peers.is_empty() {
-            WireGuard::open()?.change_peers(WIREGUARD, &peers)?;
+        let peer_changes = self.plan_wireguard_changes(new);
+        if !peer_changes.is_empty() {
+            WireGuard::open()?.change_peers(WIREGUARD, &peer_changes)?;
+        }
+        let routing_changes = device::apply(kernel, &self.plan_routing_changes(tunnel, new))?;
+        Ok(peer_changes.len() + routing_changes)
+    }
+
+    fn plan_wireguard_changes(&self, new: &Self) -> Vec<(PublicKey, PeerChange)> {
+        let mut changes = Vec::new();
+        for (key, _) in removed(&self.wireguard_peers, &new.wireguard_peers) {
+            changes.push((*key, PeerChange { remove: true, ..PeerChange::default() }));
+        }
+        for (key, peer) in changed(&self.wireguard_peers, &new.wireguard_peers) {
+            let addresses = Some(peer.allowed_ips.clone());
+            changes.push((*key, PeerChange { endpoint: peer.endpoint, addresses, ..PeerChange::default() }));
+        }
+        changes
+    }
+
+    /// Orders the changes so that a route never exists without its neighbour and its FDB entry.
+    fn plan_routing_changes(&self, tunnel: u32, new: &Self) -> Vec<Change> {
+        let link = LinkName::Index(tunnel);
+        let mut changes = Vec::new();
+        for (&mac, &vtep) in changed(&self.fdb, &new.fdb) {
+            changes.push(Change::SetFdb(link.clone(), FdbEntry { mac: Mac(mac), vtep: Some(vtep) }));
+        }
+        for (&ip, &mac) in changed(&self.neighbours, &new.neighbours) {
+            changes.push(Change::SetNeighbour(link.clone(), Neighbour { ip, mac }));
+        }
+        for route in new.routes.difference(&self.routes) {
+            changes.push(Change::AddRoute(route.to_kernel(tunnel)));
         }
 
-        let name = || LinkName::Index(tunnel);
-        let fdb = |(mac, vtep): (&[u8; 6], &IpAddr)| FdbEntry { mac: Mac(*mac), vtep: Some(*vtep) };
-        let neighbour = |(ip, mac): (&IpAddr, &Mac)| Neighbour { ip: *ip, mac: *mac };
-        let route = |&(dst, gateway, link): &(IpNet, Option<IpAddr>, u32)| {
-            let onlink = link == tunnel && gateway.is_some();
-            Route { link, onlink, priority: metric(link), ..Route::new(dst, gateway) }
-        };
-
-        // A packet finds a complete path at each moment.
-        let mut changes = Vec::from_iter(changed(&self.fdb, &new.fdb).map(|one| Change::SetFdb(name(), fdb(one))));
+        for route in self.routes.difference(&new.routes) {
+            changes.push(Change::DeleteRoute(route.to_kernel(tunnel)));
+        }
+        for (&ip, &mac) in removed(&self.neighbours, &new.neighbours) {
+            changes.push(Change::DeleteNeighbour(link.clone(), Neighbour { ip, mac }));
+        }
+        for (&mac, &vtep) in removed(&self.fdb, &new.fdb) {
+            changes.push(Change::DeleteFdb(link.clone(), FdbEntry { mac: Mac(mac), vtep: Some(vtep) }));
+        }
         changes
-            .extend(changed(&self.neighbours, &new.neighbours).map(|one| Change::SetNeighbour(name(), neighbour(one))));
-        changes.extend(new.routes.difference(&self.routes).map(route).map(Change::AddRoute));
-        changes.extend(self.routes.difference(&new.routes).map(route).map(Change::DeleteRoute));
-        changes.extend(
-            removed(&self.neighbours, &new.neighbours).map(|one| Change::DeleteNeighbour(name(), neighbour(one))),
-        );
-        changes.extend(removed(&self.fdb, &new.fdb).map(|one| Change::DeleteFdb(name(), fdb(one))));
-        Ok(peers.len() + device::apply(kernel, &changes)?)
     }
 }
 
+/// Returns the entries of `new` that are missing or different in `old`.
 fn changed<'a, K: Ord, V: PartialEq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
@@ -151,6 +232,7 @@ fn changed<'a, K: Ord, V: PartialEq>(
     new.iter().filter(|(key, value)| old.get(key) != Some(value))
 }
 
+/// Returns the entries of `old` whose key is missing in `new`.
 fn removed<'a, K: Ord, V>(old: &'a BTreeMap<K, V>, new: &'a BTreeMap<K, V>) -> impl Iterator<Item = (&'a K, &'a V)> {
     old.iter().filter(|(key, _)| !new.contains_key(key))
 }

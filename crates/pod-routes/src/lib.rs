@@ -1,7 +1,26 @@
-//! The routed pod network of Kubernetes: each node has one route to each `podCIDR` of the others.
+//! The routed pod network of Kubernetes: each node has one route to each `podCIDR` of the other nodes.
 //!
 //! [`Router`] turns the nodes into links, routes and rules. It knows neither the API nor single pods, which the plugin
 //! `ptp` connects.
+//!
+//! # The entries for one peer
+//!
+//! Suppose that node2 has the address 192.0.2.2 and the `podCIDR` 10.244.2.0/24. In the mode `vxlan`, every other node
+//! has three entries for node2, which a packet to the pod 10.244.2.7 uses in this order:
+//!
+//! ```text
+//! route      10.244.2.0/24 via 10.244.2.1 dev vxpods onlink    the next hop is node2's gateway address
+//! neighbour  10.244.2.1 dev vxpods lladdr MAC permanent        MAC belongs to node2's VXLAN device
+//! FDB        MAC dev vxpods dst 192.0.2.2                      the tunnel packet goes to node2
+//! ```
+//!
+//! The MAC address is a hash of the node's name, so no ARP request and no learning is needed. 192.0.2.2 is also in an
+//! nftables set of the senders whose tunnel packets are accepted. No entry changes when a pod starts or stops.
+//!
+//! In the mode `direct`, a peer on the same link gets the route `10.244.2.0/24 via 192.0.2.2 dev eth0` instead.
+//!
+//! In the mode `wireguard`, the route is `10.244.2.0/24 dev wgpods`, and node2 is a WireGuard peer with that subnet as
+//! its allowed IPs. An `unreachable` route with a higher metric stops the packets if the device is deleted.
 
 #![forbid(unsafe_code)]
 

@@ -29,19 +29,19 @@ impl fmt::Display for Mode {
     }
 }
 
-/// What a node tells the others in an annotation. It is a format: fields are only added.
+/// What a node advertises to the other nodes in an annotation. Older versions read it, so fields are only added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertisement {
-    /// Its mode.
+    /// The node's mode.
     pub mode: Mode,
-    /// With direct routes: its addresses, with the prefix lengths of their link.
+    /// In the mode `direct`: the node's addresses, with the prefix lengths of their link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpNet>,
-    /// With WireGuard: the key of its device.
+    /// In the mode `wireguard`: the public key of the node's device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
-    /// In the overlay: what new nodes need.
+    /// In the mode `overlay`: the settings that a new node needs to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlaySettings>,
 }
@@ -53,22 +53,22 @@ pub struct OverlaySettings {
     pub subnets: Vec<IpNet>,
     /// Whether WireGuard encrypts the packets between the nodes.
     pub encrypted: bool,
-    /// The MTU of the pods. `None`: the largest that fits.
+    /// The MTU of the pods. `None`: the largest MTU that fits into the tunnel.
     pub mtu: Option<u16>,
 }
 
-/// What the pod network needs of a node.
+/// The fields of a Kubernetes Node that the pod network needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
-    /// Its addresses of the type `InternalIP`, or else `ExternalIP`.
+    /// The node's addresses of the type `InternalIP`, or else `ExternalIP`.
     pub addresses: Vec<IpAddr>,
-    /// `spec.podCIDRs`.
+    /// The subnets of the node's pods: `spec.podCIDRs`.
     pub pod_cidrs: Vec<IpNet>,
-    /// `None` if cnm has never run on it.
+    /// The node's annotation. `None` if cnm has never run on the node.
     pub advertisement: Option<Advertisement>,
-    /// The condition `Ready`.
+    /// Whether the node's condition `Ready` is true.
     pub is_ready: bool,
-    /// The condition `NetworkUnavailable`.
+    /// Whether the node's condition `NetworkUnavailable` is true.
     pub is_network_unavailable: bool,
 }
 

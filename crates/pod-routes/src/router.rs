@@ -12,7 +12,7 @@ use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 
 use crate::accept;
 use crate::device::{self, Uplink, VNI, VXLAN, WIREGUARD};
-use crate::entries::{Entries, Links, takes_packets_of};
+use crate::entries::{Entries, Links, overrides_pod_route};
 use crate::node::{Advertisement, Mode, Node, Nodes};
 use crate::peer::{Path, Peer, mac_of};
 use crate::status::{self, Finding, Status};
@@ -141,7 +141,7 @@ impl Router {
         if old.iter().chain(&new).any(is_special) {
             return None;
         }
-        let (before, after) = (Entries::of(*links, &old), Entries::of(*links, &new));
+        let (before, after) = (Entries::for_peers(*links, &old), Entries::for_peers(*links, &new));
         peers.extend(new.map(|peer| (name.to_owned(), peer)));
         if *summary != Summary::of(&this.pod_cidrs, peers) {
             return None;
@@ -180,9 +180,9 @@ impl Router {
         let peers: BTreeMap<String, Peer> = peers.collect();
         let summary = Summary::of(&pod_cidrs, &peers);
         let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
-        let mut wanted = Entries::of(links, peers.values());
+        let mut wanted = Entries::for_peers(links, peers.values());
         // Otherwise, packets to free addresses would circle between this node and its router.
-        pod_cidrs.iter().for_each(|subnet| wanted.refuse(*subnet));
+        pod_cidrs.iter().for_each(|subnet| wanted.add_unreachable_route(*subnet));
 
         // The device receives packets only when the rules for its senders exist.
         let vxlan = VxlanEndpoint {
@@ -259,7 +259,7 @@ fn examine(kernel: &mut Linux, peers: &BTreeMap<String, Peer>, routes: &[Route])
     let subnets: BTreeMap<IpAddr, (IpNet, &String)> = subnets.map(|one| (one.0.network(), one)).collect();
     let mut foreign = routes.iter().filter_map(|route| {
         let (_, (subnet, name)) = subnets.range(..=route.dst.network()).next_back()?;
-        takes_packets_of(route, *subnet).then_some((route, name))
+        overrides_pod_route(route, *subnet).then_some((route, name))
     });
     if let Some((route, name)) = foreign.next() {
         let link = (route.link != 0).then(|| kernel.link(Netns::Host, &LinkName::Index(route.link))).transpose()?;
@@ -291,7 +291,7 @@ pub fn has_tunnel() -> anyhow::Result<bool> {
 pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
     [VXLAN, WIREGUARD].into_iter().try_for_each(|name| device::delete(kernel, name))?;
-    Entries::of_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, 0, &Entries::default())?;
+    Entries::from_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, 0, &Entries::default())?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
     system::file::remove(status::FILE.as_ref()).with_context(|| format!("delete {}", status::FILE))

@@ -65,7 +65,8 @@ impl Status {
     /// # Errors
     /// If it cannot be written.
     pub fn write(&self) -> io::Result<()> {
-        let (path, bytes) = (Path::new(FILE), serde_json::to_vec(self)?);
+        let path = Path::new(FILE);
+        let bytes = serde_json::to_vec(self)?;
         system::file::replace(path, &path.with_extension("new"), &bytes, Access::Public, Durability::Volatile)
     }
 
@@ -73,6 +74,9 @@ impl Status {
     #[must_use]
     pub fn read() -> Option<Self> {
         let age = fs::metadata(FILE).ok()?.modified().ok()?.elapsed().unwrap_or_default();
-        serde_json::from_slice(&fs::read(FILE).ok().filter(|_| age < MAX_AGE)?).ok()
+        if age >= MAX_AGE {
+            return None;
+        }
+        serde_json::from_slice(&fs::read(FILE).ok()?).ok()
     }
 }
