@@ -1,0 +1,76 @@
+//! What the daemons and `cnm status` report to an administrator.
+//!
+//! The agent's socket, the Kubernetes daemon's status file and `cnm status --json` each have their own JSON form of a
+//! problem. Those forms are fixed, so each is converted beside the code that writes it.
+
+#![forbid(unsafe_code)]
+
+use std::fmt;
+
+/// How much a problem affects containers. The worst severity sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// The whole Kubernetes node is cut off, so cnm's pod is not ready. `cnm status` fails.
+    Critical,
+    /// Some containers or connections do not work. `cnm status` fails.
+    Error,
+    /// No container is affected yet.
+    Warning,
+}
+
+/// Something that an administrator should know or correct.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// The name of the affected network.
+    pub network: Option<String>,
+    /// The VNI of the affected overlay. `overlay-agent` identifies networks by it.
+    pub vni: Option<u32>,
+    /// The name or address of the other host that the problem concerns.
+    pub host: Option<String>,
+    /// What is wrong.
+    pub msg: String,
+    /// How to correct the problem. Empty if `msg` says it.
+    pub details: String,
+    /// How much the problem affects containers.
+    pub severity: Severity,
+}
+
+impl Problem {
+    /// Creates a problem that concerns no particular network or other host.
+    pub fn new(severity: Severity, msg: impl Into<String>, details: impl Into<String>) -> Self {
+        Self { network: None, vni: None, host: None, msg: msg.into(), details: details.into(), severity }
+    }
+
+    /// Creates a problem with [`Severity::Critical`].
+    pub fn critical(msg: impl Into<String>, details: impl Into<String>) -> Self {
+        Self::new(Severity::Critical, msg, details)
+    }
+
+    /// Creates a problem with [`Severity::Error`].
+    pub fn error(msg: impl Into<String>, details: impl Into<String>) -> Self {
+        Self::new(Severity::Error, msg, details)
+    }
+
+    /// Creates a problem with [`Severity::Warning`].
+    pub fn warning(msg: impl Into<String>, details: impl Into<String>) -> Self {
+        Self::new(Severity::Warning, msg, details)
+    }
+
+    /// Whether the problem cuts a whole Kubernetes node off.
+    #[must_use]
+    pub fn is_critical(&self) -> bool {
+        self.severity == Severity::Critical
+    }
+
+    /// Whether the problem affects no container yet.
+    #[must_use]
+    pub fn is_warning(&self) -> bool {
+        self.severity == Severity::Warning
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.details.is_empty() { f.write_str(&self.msg) } else { write!(f, "{}; {}", self.msg, self.details) }
+    }
+}
