@@ -1,0 +1,72 @@
+//! ICMP echo requests and replies, as raw sockets send and receive them.
+//!
+//! The 16-bit identifier and the 16-bit sequence number of a packet are treated as one 32-bit number.
+
+use std::net::IpAddr;
+
+use smoltcp::wire::{IPV4_HEADER_LEN, Icmpv4Message, Icmpv4Packet, Icmpv6Message, Ipv4Packet};
+
+/// The length of an echo request without data.
+pub const HEADER_LENGTH: usize = 8;
+
+/// Builds an echo request without data. Zeros can be appended, because they do not change the checksum.
+#[must_use]
+pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
+    let message_type = match destination {
+        IpAddr::V4(_) => u8::from(Icmpv4Message::EchoRequest),
+        IpAddr::V6(_) => u8::from(Icmpv6Message::EchoRequest),
+    };
+    let mut packet = [[message_type, 0, 0, 0], number.to_be_bytes()].concat();
+
+    // For ICMPv6, the kernel computes the checksum.
+    if destination.is_ipv4() {
+        Icmpv4Packet::new_unchecked(&mut packet).fill_checksum();
+    }
+    packet
+}
+
+/// Returns the number of the request that an echo reply answers. `None` for any other packet.
+#[must_use]
+pub fn reply_number(packet: &[u8], sender: IpAddr) -> Option<u32> {
+    let (message, reply_type) = match sender {
+        IpAddr::V4(_) => (skip_ipv4_header(packet)?, u8::from(Icmpv4Message::EchoReply)),
+        IpAddr::V6(_) => (packet, u8::from(Icmpv6Message::EchoReply)),
+    };
+    let &[message_type, _code, _, _, number @ ..] = message.first_chunk::<HEADER_LENGTH>()?;
+    (message_type == reply_type).then_some(u32::from_be_bytes(number))
+}
+
+/// Returns the payload of an IPv4 packet, which may be truncated. Only IPv4's raw sockets receive the IP header.
+#[must_use]
+pub fn skip_ipv4_header(packet: &[u8]) -> Option<&[u8]> {
+    let header = Ipv4Packet::new_unchecked(packet.get(..IPV4_HEADER_LEN)?);
+    packet.get(usize::from(header.header_len())..)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use super::*;
+
+    const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const IPV6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
+
+    #[test]
+    fn a_request_has_its_type_checksum_and_number() {
+        assert_eq!(request(IPV4, 0x0001_0002), [8, 0, 0xf7, 0xfc, 0, 1, 0, 2]);
+        assert_eq!(request(IPV6, 0x0001_0002), [128, 0, 0, 0, 0, 1, 0, 2]);
+    }
+
+    #[test]
+    fn only_a_complete_reply_has_a_number() {
+        let reply_with_ip_options = [&[0x46][..], &[0xff; 23], &[0, 0, 0, 0, 0, 0, 0, 7]].concat();
+        assert_eq!(reply_number(&reply_with_ip_options, IPV4), Some(7));
+        for length in 0..reply_with_ip_options.len() {
+            assert_eq!(reply_number(&reply_with_ip_options[..length], IPV4), None);
+        }
+
+        assert_eq!(reply_number(&[129, 0, 0, 0, 0, 0, 0, 7], IPV6), Some(7));
+        assert_eq!(reply_number(&request(IPV6, 7), IPV6), None);
+    }
+}
