@@ -1,109 +1,141 @@
-//! How this node reaches another one. Both nodes of a pair decide alike, because strict `rp_filter` demands it.
+//! Chooses the path from this node to another node.
+//!
+//! Both nodes of a pair choose the same path, because strict `rp_filter` drops replies that arrive by another link.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{Family, Mac, OwnerTag};
+use problem::Problem;
 use wireguard::PublicKey;
 
 use crate::node::{Advertisement, Mode, Node};
-use crate::status::Finding;
 
-/// The way of the packets to a `podCIDR`.
+/// The path of the packets to another node's `podCIDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     /// Through the tunnel.
     Tunnel,
-    /// By this address of the node, which is on the same link.
+    /// Without a tunnel, by this address of a node on the same link.
     Direct(IpAddr),
-    /// There is none, because the nodes do not fit together.
+    /// There is no path, because the addresses or modes of the two nodes conflict.
     Unreachable,
 }
 
 /// Another node with cnm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its end of the tunnel.
+    /// The address of the peer's end of the tunnel. `None` if the peer cannot be reached.
     pub address: Option<IpAddr>,
-    /// Its `podCIDRs` of the families that this node has, too.
+    /// The peer's `podCIDRs` and their paths, for the address families in which this node has pods.
     pub routes: Vec<(IpNet, Path)>,
     pub(crate) mac: Mac,
     pub(crate) public_key: Option<PublicKey>,
-    /// Why it cannot be reached. The flag says that this node may be at fault.
-    pub(crate) obstacle: Option<(Finding, bool)>,
+    /// Why the peer cannot be reached. The problem is critical if this node may be at fault.
+    pub(crate) obstacle: Option<Problem>,
 }
 
-/// The MAC address of a node's VXLAN device.
+/// Derives the MAC address of a node's VXLAN device from the node's name.
 pub(crate) fn mac_of(node: &str) -> Mac {
     let [octets @ .., _, _] = u64::from_str_radix(&OwnerTag::short_hash(node), 16).unwrap_or_default().to_be_bytes();
     Mac::local(octets)
 }
 
-pub(crate) fn overlap(first: IpNet, second: IpNet) -> bool {
-    first.contains(&second) || second.contains(&first)
+/// Whether `subnet` overlaps a `podCIDR` of `node`.
+fn overlaps_pod_cidr(node: &Node, subnet: &IpNet) -> bool {
+    node.pod_cidrs.iter().any(|pod_cidr| pod_cidr.contains(subnet) || subnet.contains(pod_cidr))
 }
 
 impl Peer {
-    /// `this` is this node, which advertises `own`. `None` if the other one has no cnm, or no `podCIDR`.
-    pub(crate) fn of(this: &Node, own: &Advertisement, name: &str, node: &Node) -> Option<Self> {
-        let theirs = node.advertisement.as_ref().filter(|_| !node.pod_cidrs.is_empty())?;
-        let family = Family::of(*this.addresses.first()?);
-        let address = node.addresses.iter().copied().find(|address| Family::of(*address) == family);
-        let obstacle = find_obstacle(this, own.mode, name, node, address);
+    /// Decides how the node `local` reaches the node `remote`. `None` if `remote` has no cnm or no `podCIDR`.
+    pub(crate) fn new(local: &Node, local_advertisement: &Advertisement, name: &str, remote: &Node) -> Option<Self> {
+        let remote_advertisement = remote.advertisement.as_ref()?;
+        if remote.pod_cidrs.is_empty() {
+            return None;
+        }
+        let tunnel_family = Family::of(*local.addresses.first()?);
+        let address = remote.addresses.iter().copied().find(|address| Family::of(*address) == tunnel_family);
+        let obstacle = find_address_conflict(local, name, remote, address)
+            .or_else(|| find_mode_conflict(local_advertisement.mode, name, remote_advertisement));
 
-        let is_routable = |subnet: &&IpNet| {
-            this.pod_cidrs.iter().any(|own| Family::of(own.addr()) == Family::of(subnet.addr()))
-                && !this.pod_cidrs.iter().any(|own| overlap(*own, **subnet))
-        };
-        let path = |subnet: &IpNet| match next_hop(own, theirs, Family::of(subnet.addr())) {
-            _ if obstacle.is_some() => Path::Unreachable,
-            Some(hop) => Path::Direct(hop),
-            None => Path::Tunnel,
-        };
-        let routes = node.pod_cidrs.iter().filter(is_routable).map(|subnet| (subnet.trunc(), path(subnet))).collect();
-        let address = address.filter(|_| obstacle.is_none());
-        Some(Self { address, routes, mac: mac_of(name), public_key: theirs.public_key, obstacle })
+        let mut routes = Vec::new();
+        for subnet in &remote.pod_cidrs {
+            let family = Family::of(subnet.addr());
+            let has_local_pods = local.pod_cidrs.iter().any(|pod_cidr| Family::of(pod_cidr.addr()) == family);
+            if !has_local_pods || overlaps_pod_cidr(local, subnet) {
+                continue;
+            }
+            let path = if obstacle.is_some() {
+                Path::Unreachable
+            } else {
+                direct_next_hop(local_advertisement, remote_advertisement, family).map_or(Path::Tunnel, Path::Direct)
+            };
+            routes.push((subnet.trunc(), path));
+        }
+
+        let address = if obstacle.is_none() { address } else { None };
+        Some(Self { address, routes, mac: mac_of(name), public_key: remote_advertisement.public_key, obstacle })
     }
 
-    /// Whether both need the same entry of the kernel.
-    pub(crate) fn collides(&self, other: &Self) -> bool {
-        (self.address.is_some() && self.address == other.address)
-            || (self.public_key.is_some() && self.public_key == other.public_key)
-            || self.routes.iter().any(|(one, _)| other.routes.iter().any(|(other, _)| one == other))
+    /// Whether two peers have the same address, key or `podCIDR`, and so share an entry in the kernel.
+    pub(crate) fn shares_entry_with(&self, other: &Self) -> bool {
+        let shares_address = self.address.is_some() && self.address == other.address;
+        let shares_key = self.public_key.is_some() && self.public_key == other.public_key;
+        shares_address || shares_key || self.routes.iter().any(|(subnet, _)| other.has_pod_cidr(*subnet))
+    }
+
+    fn has_pod_cidr(&self, pod_cidr: IpNet) -> bool {
+        self.routes.iter().any(|(subnet, _)| *subnet == pod_cidr)
     }
 }
 
-/// The other node's address, if both want direct routes, and each has the other in the subnet of its link.
-fn next_hop(own: &Advertisement, theirs: &Advertisement, family: Family) -> Option<IpAddr> {
-    let of_family = |of: &Advertisement| of.addresses.iter().copied().find(|net| Family::of(net.addr()) == family);
-    let (own, theirs) = (of_family(own)?, of_family(theirs)?);
-    (own.contains(&theirs.addr()) && theirs.contains(&own.addr())).then(|| theirs.addr())
+/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet.
+fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family) -> Option<IpAddr> {
+    let local = local.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
+    let remote = remote.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
+    let is_same_link = local.contains(&remote.addr()) && remote.contains(&local.addr());
+    is_same_link.then(|| remote.addr())
 }
 
-fn find_obstacle(this: &Node, mode: Mode, name: &str, node: &Node, address: Option<IpAddr>) -> Option<(Finding, bool)> {
-    let theirs = node.advertisement.as_ref()?;
-    let is_encrypted = |mode| mode == Mode::Wireguard;
-    let shared = node.pod_cidrs.iter().find(|subnet| this.pod_cidrs.iter().any(|own| overlap(*own, **subnet)));
-    let (msg, details, is_own_fault) = if let Some(address) = address.filter(|one| this.addresses.contains(one)) {
-        let advice = "start each kubelet with --node-ip, and an address at which the other nodes reach it";
-        (format!("node {name} has the address {address} of this node"), advice, true)
-    } else if let Some(subnet) = shared {
-        let advice = "delete one of the two nodes, and restart its kubelet";
-        (format!("the podCIDR {subnet} of node {name} overlaps that of this node"), advice, true)
-    } else if address.is_none() {
-        let advice = "the first address of --node-ip must be of the same family on all nodes";
-        (format!("node {name} has no address of the family of {}", this.addresses.first()?), advice, false)
-    } else if theirs.mode == Mode::Overlay
-        || is_encrypted(theirs.mode) != is_encrypted(mode)
-        || (is_encrypted(mode) && theirs.public_key.is_none())
+/// Checks the addresses of two nodes. `tunnel_address` is the remote node's address in the tunnel's family.
+fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address: Option<IpAddr>) -> Option<Problem> {
+    if let Some(address) = tunnel_address
+        && local.addresses.contains(&address)
     {
-        // A rolling update that changes the mode must go on.
-        let advice = "its pods are reached when the pod of cnm there has been replaced";
-        (format!("node {name} has the mode {}, and this node {mode}", theirs.mode), advice, false)
-    } else {
-        return None;
+        return Some(Problem::critical(
+            format!("node {name} has the address {address} of this node"),
+            "start each kubelet with --node-ip, and an address at which the other nodes reach it",
+        ));
+    }
+    if let Some(subnet) = remote.pod_cidrs.iter().find(|subnet| overlaps_pod_cidr(local, subnet)) {
+        return Some(Problem::critical(
+            format!("the podCIDR {subnet} of node {name} overlaps this node's podCIDR"),
+            "delete one of the two nodes, and restart its kubelet",
+        ));
+    }
+    if tunnel_address.is_none() {
+        return Some(Problem::error(
+            format!("node {name} has no address of the same IP version as {}", local.addresses.first()?),
+            "the first address of kubelet's --node-ip must be IPv4 on all nodes, or IPv6 on all nodes",
+        ));
+    }
+    None
+}
+
+fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> Option<Problem> {
+    let is_compatible = match remote.mode {
+        Mode::Vxlan | Mode::Direct => local_mode != Mode::Wireguard,
+        Mode::Wireguard => local_mode == Mode::Wireguard && remote.public_key.is_some(),
+        Mode::Overlay => false,
     };
-    Some((Finding::new(msg, details), is_own_fault))
+    if is_compatible {
+        return None;
+    }
+    // A critical problem would make cnm's pod unready, and so stop a rolling update that changes the mode.
+    Some(Problem::error(
+        format!("node {name} has the mode {}, and this node {local_mode}", remote.mode),
+        "its pods are unreachable until cnm's pods on both nodes have the same MODE",
+    ))
 }
 
 #[cfg(test)]
@@ -124,7 +156,7 @@ mod tests {
     }
 
     fn peer(this: &Node, other: &Node) -> Option<Peer> {
-        Peer::of(this, this.advertisement.as_ref().unwrap(), "other", other)
+        Peer::new(this, this.advertisement.as_ref().unwrap(), "other", other)
     }
 
     #[test]
@@ -155,7 +187,7 @@ mod tests {
         assert_eq!(peer(&this, &Node { advertisement: None, ..twin }), None);
     }
 
-    /// Nodes of all versions compute it for each other.
+    /// Nodes of all versions compute each other's MAC addresses.
     #[test]
     fn the_mac_address_of_a_node_never_changes() {
         assert_eq!(mac_of("node1").to_string(), "7a:ae:6d:b0:92:1b");

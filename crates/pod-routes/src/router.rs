@@ -1,32 +1,35 @@
-//! Keeps the kernel equal to what the nodes need.
+//! Keeps this node's tunnel, routes and firewall rules in step with the nodes of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::{Family, Kernel, LinkName, Netns, Route};
+use model::{Family, Link};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
+use problem::{Problem, Severity};
+use system::log;
 
-use crate::accept;
 use crate::device::{self, Uplink, VNI, VXLAN, WIREGUARD};
-use crate::entries::{Entries, Links, overrides_pod_route};
+use crate::entries::{Entries, Links, NO_LINK};
 use crate::node::{Advertisement, Mode, Node, Nodes};
 use crate::peer::{Path, Peer, mac_of};
-use crate::status::{self, Finding, Status};
+use crate::{accept, obstacles, status};
 
-/// What the operator has chosen.
+/// The smallest MTU with which a link can have IPv6.
+const IPV6_MIN_MTU: u32 = 1280;
+
+/// The operator's settings for the routed pod network.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The name of this node.
     pub node: String,
-    /// Any mode except the overlay.
+    /// How packets get to other nodes. Never [`Mode::Overlay`].
     pub mode: Mode,
     /// The MTU of the pods. `None`: the largest that fits into the tunnel.
     pub mtu: Option<u32>,
-    /// The subnets that see the addresses of pods.
+    /// The destinations to which pods' packets are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
 }
 
@@ -40,14 +43,23 @@ pub struct Router {
     changes: usize,
 }
 
-/// What the kernel has.
+/// How far [`Router::update`] has applied the change of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Update {
+    /// The kernel is up to date.
+    Done,
+    /// [`Router::synchronize`] must follow.
+    NeedsFullSync,
+}
+
+/// How this node is connected to the cluster, as the router has configured it in the kernel.
 #[derive(Debug)]
 pub struct Wiring {
     /// The `podCIDRs` of this node.
     pub pod_cidrs: Vec<IpNet>,
-    /// The MTU of its pods.
+    /// The MTU of this node's pods.
     pub mtu: u32,
-    /// What the other nodes must know.
+    /// The value that this node's annotation must have.
     pub advertisement: Advertisement,
     /// The other nodes with cnm, by name.
     pub peers: BTreeMap<String, Peer>,
@@ -58,25 +70,28 @@ pub struct Wiring {
 /// What the firewall rules need to know of all peers.
 #[derive(Debug, PartialEq)]
 struct Summary {
+    /// The distinct netmasks of the `podCIDRs` that have direct routes.
     direct_masks: BTreeSet<IpNet>,
+    /// Whether any peer is reached through the tunnel.
     has_tunnel: bool,
+    /// The subnets that cover all pods, for accept rules in other firewalls.
     accepted: Vec<IpNet>,
 }
 
 impl Summary {
-    fn of(own: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
+    fn of(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
         let routes = || peers.values().flat_map(|peer| &peer.routes);
         let mut direct_masks = BTreeSet::new();
         for (subnet, _) in routes().filter(|(_, path)| matches!(path, Path::Direct(_))) {
             direct_masks.insert(IpNet::new_assert(subnet.netmask(), subnet.prefix_len()));
         }
-        let accepted = accept::cover(own.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
+        let accepted = accept::cover(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
         Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted }
     }
 }
 
 impl Router {
-    /// Changes nothing yet.
+    /// Creates a router. It changes nothing in the kernel before [`Router::synchronize`].
     ///
     /// # Errors
     /// If the kernel has no nf_tables.
@@ -84,19 +99,19 @@ impl Router {
         Ok(Self { settings, nodes, table: PodTable::open()?, wiring: None, changes: 0 })
     }
 
-    /// All nodes.
+    /// Returns all nodes of the cluster, including this node.
     #[must_use]
     pub const fn nodes(&self) -> &Nodes {
         &self.nodes
     }
 
-    /// `None` until [`Router::synchronize`] has succeeded with the current nodes.
+    /// Returns how this node is connected. `None` until [`Router::synchronize`] has succeeded with the current nodes.
     #[must_use]
     pub const fn wiring(&self) -> Option<&Wiring> {
         self.wiring.as_ref()
     }
 
-    /// How many objects of the kernel it has changed.
+    /// Returns how many kernel objects the router has changed.
     #[must_use]
     pub const fn changes(&self) -> usize {
         self.changes
@@ -104,136 +119,195 @@ impl Router {
 
     /// Replaces the mode. [`Router::synchronize`] must follow.
     pub fn set_mode(&mut self, mode: Mode) {
-        (self.settings.mode, self.wiring) = (mode, None);
+        self.settings.mode = mode;
+        self.wiring = None;
     }
 
     /// Replaces all nodes. [`Router::synchronize`] must follow.
     pub fn set_nodes(&mut self, nodes: Nodes) {
-        (self.nodes, self.wiring) = (nodes, None);
+        self.nodes = nodes;
+        self.wiring = None;
     }
 
-    /// Adds, changes or deletes one node. Mostly that changes only its own entries. If it returns `false`,
-    /// [`Router::synchronize`] must follow.
-    pub fn update(&mut self, name: &str, node: Option<Node>) -> bool {
-        if self.nodes.get(name) != node.as_ref() {
-            match node {
-                Some(node) => self.nodes.insert(name.to_owned(), node),
-                None => self.nodes.remove(name),
-            };
-            if self.update_peer(name).is_none() {
-                self.wiring = None;
+    /// Adds or changes one node, or deletes it if `node` is `None`. Usually only that node's entries change.
+    pub fn update(&mut self, name: &str, node: Option<Node>) -> Update {
+        if self.nodes.get(name) == node.as_ref() && self.wiring.is_some() {
+            return Update::Done;
+        }
+        match node {
+            Some(node) => self.nodes.insert(name.to_owned(), node),
+            None => self.nodes.remove(name),
+        };
+
+        let update = self.update_peer(name).unwrap_or_else(|error| {
+            log::warn(format!("cannot update the routes to node {name}, so all routes are compared again: {error:#}"));
+            Update::NeedsFullSync
+        });
+        if update == Update::NeedsFullSync {
+            self.wiring = None;
+        }
+        update
+    }
+
+    /// Changes the kernel's entries for the node `name`, unless the change also affects other nodes or the rules.
+    fn update_peer(&mut self, name: &str) -> anyhow::Result<Update> {
+        if name == self.settings.node {
+            return Ok(Update::NeedsFullSync);
+        }
+        let (Some(local), Some(wiring)) = (self.nodes.get(&self.settings.node), &mut self.wiring) else {
+            return Ok(Update::NeedsFullSync);
+        };
+        let new_peer = self.nodes.get(name).and_then(|node| Peer::new(local, &wiring.advertisement, name, node));
+        if new_peer.as_ref() == wiring.peers.get(name) {
+            return Ok(Update::Done);
+        }
+
+        let old_peer = wiring.peers.remove(name);
+        for peer in old_peer.iter().chain(&new_peer) {
+            if peer.obstacle.is_some() || wiring.peers.values().any(|other| other.shares_entry_with(peer)) {
+                return Ok(Update::NeedsFullSync);
             }
         }
-        self.wiring.is_some()
+
+        let old_entries = Entries::for_peers(wiring.links, &old_peer);
+        let new_entries = Entries::for_peers(wiring.links, &new_peer);
+        if let Some(peer) = new_peer {
+            wiring.peers.insert(name.to_owned(), peer);
+        }
+        if wiring.summary != Summary::of(&local.pod_cidrs, &wiring.peers) {
+            return Ok(Update::NeedsFullSync);
+        }
+
+        self.changes += self.table.change(&old_entries.elements, &new_entries.elements)?;
+        self.changes += old_entries.replace(&mut Linux::open(None)?, wiring.links.tunnel, &new_entries)?;
+        Ok(Update::Done)
     }
 
-    /// `None` if more than the entries of this node is concerned, or if the kernel differs from what it should have.
-    fn update_peer(&mut self, name: &str) -> Option<()> {
-        let this = self.nodes.get(&self.settings.node).filter(|_| name != self.settings.node)?;
-        let Wiring { peers, links, summary, advertisement, .. } = self.wiring.as_mut()?;
-        let new = self.nodes.get(name).and_then(|node| Peer::of(this, advertisement, name, node));
-        if new.as_ref() == peers.get(name) {
-            return Some(());
-        }
-
-        let old = peers.remove(name);
-        let is_special = |peer: &Peer| peer.obstacle.is_some() || peers.values().any(|other| other.collides(peer));
-        if old.iter().chain(&new).any(is_special) {
-            return None;
-        }
-        let (before, after) = (Entries::for_peers(*links, &old), Entries::for_peers(*links, &new));
-        peers.extend(new.map(|peer| (name.to_owned(), peer)));
-        if *summary != Summary::of(&this.pod_cidrs, peers) {
-            return None;
-        }
-
-        self.changes += self.table.change(&before.elements, &after.elements).ok()?;
-        self.changes += before.replace(&mut Linux::open(None).ok()?, links.tunnel, &after).ok()?;
-        Some(())
-    }
-
-    /// Compares everything with the kernel, and corrects it. Returns what stays wrong.
+    /// Compares the tunnel, all routes and all rules with the kernel, and corrects them. Returns what stays wrong.
     ///
     /// # Errors
-    /// If this node cannot have pods.
-    pub fn synchronize(&mut self) -> anyhow::Result<Status> {
+    /// If this node cannot have pods, for example because it has no `podCIDR`.
+    pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
-        let Settings { node: name, mode, mtu, unmasqueraded } = self.settings.clone();
-        let this = this_node(&self.nodes, &name)?;
-        let (address, pod_cidrs, mac) = (this.addresses[0], this.pod_cidrs.clone(), mac_of(&name));
+        let local = this_node(&self.nodes, &self.settings.node)?.clone();
+        let address = local.addresses[0];
+        let mac = mac_of(&self.settings.node);
         let kernel = &mut Linux::open(None)?;
-        let uplink = Uplink::find(kernel, &this.addresses)?;
-        let largest = uplink.link.mtu.saturating_sub(mode.overhead(address));
-        let mtu = mtu.unwrap_or(largest);
-        let has_ipv6 = pod_cidrs.iter().any(|subnet| subnet.addr().is_ipv6());
-        ensure!(mtu >= 1280 || !has_ipv6, "the pods would have the MTU {mtu}, but IPv6 needs 1280; set MTU");
 
-        let tunnel = device::create(kernel, mode, address, mac)?;
-        let advertisement = Advertisement {
-            mode,
-            addresses: if mode == Mode::Direct { uplink.addresses } else { Vec::new() },
-            public_key: (mode == Mode::Wireguard).then(device::public_key).transpose()?,
-            overlay: None,
-        };
-        let others = self.nodes.iter().filter(|(other, _)| **other != name);
-        let peers = others.filter_map(|(name, node)| Some((name.clone(), Peer::of(this, &advertisement, name, node)?)));
-        let peers: BTreeMap<String, Peer> = peers.collect();
-        let summary = Summary::of(&pod_cidrs, &peers);
-        let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
-        let mut wanted = Entries::for_peers(links, peers.values());
-        // Otherwise, packets to free addresses would circle between this node and its router.
-        pod_cidrs.iter().for_each(|subnet| wanted.add_unreachable_route(*subnet));
+        let uplink = Uplink::find(kernel, &local.addresses)?;
+        let largest_mtu = uplink.link.mtu.saturating_sub(self.settings.mode.overhead(address));
+        let mtu = self.settings.mtu.unwrap_or(largest_mtu);
+        if local.pod_cidrs.iter().any(|subnet| subnet.addr().is_ipv6()) {
+            ensure!(mtu >= IPV6_MIN_MTU, "the pods would have the MTU {mtu}, but IPv6 needs {IPV6_MIN_MTU}; set MTU");
+        }
 
-        // The device receives packets only when the rules for its senders exist.
-        let vxlan = VxlanEndpoint {
-            address,
-            uplink: uplink.link.name,
-            port: mode.port(),
-            vni: VNI,
-            is_used: summary.has_tunnel,
-        };
-        let rules = PodRules {
-            pod_cidrs: pod_cidrs.clone(),
-            tunnel: mode.device(),
-            vxlan: (mode != Mode::Wireguard).then_some(vxlan),
-            direct_masks: summary.direct_masks.clone(),
-            unmasqueraded,
-        };
-        self.changes += self.table.synchronize(&rules, &wanted.elements)?;
-        self.changes += device::configure(kernel, &tunnel, mac, mtu, &pod_cidrs)?;
-        for subnet in &pod_cidrs {
+        let tunnel = device::create(kernel, self.settings.mode, address, mac)?;
+        let wiring = self.plan_wiring(&local, &uplink, &tunnel, mtu)?;
+        let mut entries = Entries::for_peers(wiring.links, wiring.peers.values());
+        for subnet in &local.pod_cidrs {
+            // Without this route, packets to unused pod addresses would circle between this node and its router.
+            entries.add_unreachable_route(*subnet);
+        }
+
+        // The rules that check the tunnel's senders must exist before the tunnel is brought up.
+        self.changes += self.table.synchronize(&self.plan_rules(&local, &uplink, &wiring), &entries.elements)?;
+        self.changes += device::configure(kernel, &tunnel, mac, mtu, &local.pod_cidrs)?;
+        for subnet in &local.pod_cidrs {
             lifecycle::enable_forwarding(kernel, Family::of(subnet.addr()))?;
         }
 
-        let routes = RoutingTable::open()?.main_routes()?;
-        let mut status = examine(kernel, &peers, &routes)?;
-        let has_family =
-            |name: &String| self.nodes[name].addresses.iter().any(|one| one.is_ipv4() == address.is_ipv4());
-        if !peers.keys().any(has_family) {
-            // This node reaches no other one.
-            status.failures.append(&mut status.problems);
-        }
-        if mtu > largest && summary.has_tunnel {
+        let mut problems = self.report_peers(&wiring, Family::of(address));
+        if mtu > largest_mtu && wiring.summary.has_tunnel {
             let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
-            status.warnings.push(Finding::new(msg, format!("set MTU to at most {largest}")));
+            problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu}")));
         }
-        match Entries::read(kernel, links, &routes)?.replace(kernel, links.tunnel, &wanted) {
+        problems.extend(self.synchronize_entries(kernel, &wiring, &entries)?);
+        match accept::synchronize(kernel, &tunnel, &wiring.summary.accepted) {
             Ok(count) => self.changes += count,
-            Err(error) => status.failures.push(Finding::new(format!("{error:#}"), "")),
-        }
-        match accept::synchronize(kernel, &tunnel, &summary.accepted) {
-            Ok(count) => self.changes += count,
-            Err(error) => status.warnings.push(Finding::new(
+            Err(error) => problems.push(Problem::warning(
                 format!("a firewall that drops by default may cut pods off: {error:#}"),
-                format!("let it forward packets from and to {:?}", summary.accepted),
+                format!("let the firewall forward packets from and to {:?}", wiring.summary.accepted),
             )),
         }
-        self.wiring = Some(Wiring { pod_cidrs, mtu, advertisement, peers, links, summary });
-        Ok(status)
+
+        self.wiring = Some(wiring);
+        Ok(problems)
+    }
+
+    /// Decides what this node advertises, and how it reaches each other node.
+    fn plan_wiring(&self, local: &Node, uplink: &Uplink, tunnel: &Link, mtu: u32) -> anyhow::Result<Wiring> {
+        let mode = self.settings.mode;
+        let mut advertisement = Advertisement { mode, ..Advertisement::default() };
+        match mode {
+            Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
+            Mode::Wireguard => advertisement.public_key = Some(device::public_key()?),
+            Mode::Vxlan | Mode::Overlay => {}
+        }
+
+        let mut peers = BTreeMap::new();
+        for (name, node) in &self.nodes {
+            if *name != self.settings.node
+                && let Some(peer) = Peer::new(local, &advertisement, name, node)
+            {
+                peers.insert(name.clone(), peer);
+            }
+        }
+
+        let summary = Summary::of(&local.pod_cidrs, &peers);
+        let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
+        Ok(Wiring { pod_cidrs: local.pod_cidrs.clone(), mtu, advertisement, peers, links, summary })
+    }
+
+    fn plan_rules(&self, local: &Node, uplink: &Uplink, wiring: &Wiring) -> PodRules {
+        let mode = self.settings.mode;
+        let vxlan = VxlanEndpoint {
+            address: local.addresses[0],
+            uplink: uplink.link.name.clone(),
+            port: mode.port(),
+            vni: VNI,
+            is_used: wiring.summary.has_tunnel,
+        };
+        PodRules {
+            pod_cidrs: local.pod_cidrs.clone(),
+            tunnel: mode.device(),
+            vxlan: (mode != Mode::Wireguard).then_some(vxlan),
+            direct_masks: wiring.summary.direct_masks.clone(),
+            unmasqueraded: self.settings.unmasqueraded.clone(),
+        }
+    }
+
+    /// Reports the unreachable peers. If no peer has an address in `tunnel_family`, this node is the one at fault.
+    fn report_peers(&self, wiring: &Wiring, tunnel_family: Family) -> Vec<Problem> {
+        let mut problems = obstacles::unreachable_peers(&wiring.peers);
+        let mut peer_addresses = wiring.peers.keys().flat_map(|name| &self.nodes[name].addresses);
+        if !peer_addresses.any(|address| Family::of(*address) == tunnel_family) {
+            for problem in &mut problems {
+                problem.severity = Severity::Critical;
+            }
+        }
+        problems
+    }
+
+    /// Gives the kernel exactly the `wanted` routes, neighbours, FDB entries and WireGuard peers.
+    fn synchronize_entries(
+        &mut self,
+        kernel: &mut Linux,
+        wiring: &Wiring,
+        wanted: &Entries,
+    ) -> anyhow::Result<Vec<Problem>> {
+        let main_routes = RoutingTable::open()?.main_routes()?;
+        let mut problems = Vec::from_iter(obstacles::overriding_routes(kernel, &wiring.peers, &main_routes)?);
+
+        let existing = Entries::read(kernel, wiring.links, &main_routes)?;
+        match existing.replace(kernel, wiring.links.tunnel, wanted) {
+            Ok(count) => self.changes += count,
+            Err(error) => problems.push(Problem::critical(format!("{error:#}"), "")),
+        }
+        Ok(problems)
     }
 }
 
-/// This node, if it has an address and a `podCIDR`.
+/// Looks this node up, and checks that it has an address and a `podCIDR`.
 fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     let this = nodes.get(name).with_context(|| format!("node {name} is not in the API; restart its kubelet"))?;
     ensure!(
@@ -241,57 +315,22 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
         "node {name} has no spec.podCIDR; kube-controller-manager needs --allocate-node-cidrs and --cluster-cidr \
          (kubeadm init --pod-network-cidr)"
     );
-    ensure!(!this.addresses.is_empty(), "node {name} has no InternalIP and no ExternalIP; set --node-ip of kubelet");
+    ensure!(!this.addresses.is_empty(), "node {name} has no InternalIP and no ExternalIP; set kubelet's --node-ip");
     Ok(this)
 }
 
-/// Finds the peers that cannot be reached, and the routes of other programs that take their packets.
-fn examine(kernel: &mut Linux, peers: &BTreeMap<String, Peer>, routes: &[Route]) -> anyhow::Result<Status> {
-    let mut status = Status::default();
-    for (is_failure, list) in [(true, &mut status.failures), (false, &mut status.problems)] {
-        let mut obstacles = peers.values().filter_map(|peer| peer.obstacle.as_ref()).filter(|one| one.1 == is_failure);
-        list.extend(
-            obstacles.next().map(|(first, _)| Finding::new(and_more(&first.msg, obstacles.count()), &first.details)),
-        );
-    }
-
-    let subnets = peers.iter().flat_map(|(name, peer)| peer.routes.iter().map(move |(subnet, _)| (*subnet, name)));
-    let subnets: BTreeMap<IpAddr, (IpNet, &String)> = subnets.map(|one| (one.0.network(), one)).collect();
-    let mut foreign = routes.iter().filter_map(|route| {
-        let (_, (subnet, name)) = subnets.range(..=route.dst.network()).next_back()?;
-        overrides_pod_route(route, *subnet).then_some((route, name))
-    });
-    if let Some((route, name)) = foreign.next() {
-        let link = (route.link != 0).then(|| kernel.link(Netns::Host, &LinkName::Index(route.link))).transpose()?;
-        let by = link.flatten().map(|link| format!(" dev {}", link.name)).unwrap_or_default();
-        let msg = format!("the route `{}{by}` takes the packets to the pods of node {name}", route.dst);
-        let advice = "if an earlier pod network has left it, delete it or reboot this node";
-        status.failures.push(Finding::new(and_more(&msg, foreign.count()), advice));
-    }
-    Ok(status)
-}
-
-fn and_more(msg: &str, count: usize) -> String {
-    if count == 0 { msg.to_owned() } else { format!("{msg} (and {count} more)") }
-}
-
 /// Whether a [`Router`] has created its tunnel since the boot.
-///
-/// # Errors
-/// If the links cannot be read.
 pub fn has_tunnel() -> anyhow::Result<bool> {
     let kernel = &mut Linux::open(None)?;
     Ok(device::find(kernel, VXLAN)?.is_some() || device::find(kernel, WIREGUARD)?.is_some())
 }
 
-/// Deletes everything that a [`Router`] has created. The forwarding of the node stays on.
-///
-/// # Errors
-/// If the kernel refuses it.
+/// Deletes everything that a [`Router`] has created. IP forwarding stays enabled.
 pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
-    [VXLAN, WIREGUARD].into_iter().try_for_each(|name| device::delete(kernel, name))?;
-    Entries::from_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, 0, &Entries::default())?;
+    device::delete(kernel, VXLAN)?;
+    device::delete(kernel, WIREGUARD)?;
+    Entries::from_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, NO_LINK, &Entries::default())?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
     system::file::remove(status::FILE.as_ref()).with_context(|| format!("delete {}", status::FILE))

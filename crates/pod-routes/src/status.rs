@@ -1,82 +1,82 @@
-//! What the daemon of a node has found. It writes that to a file, which `cnm status` reads.
+//! The status file, in which a node's daemon passes its problems to `cnm status`.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
+use problem::{Problem, Severity};
 use serde::{Deserialize, Serialize};
 use system::file::{Access, Durability};
 
 pub(crate) const FILE: &str = "/run/cnm/pod-network.json";
-/// After this time without a new file, the daemon counts as stopped.
+/// If the status file is older than this, the daemon counts as stopped.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// Something that is wrong.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
-    /// What is wrong.
-    pub msg: String,
-    /// How to correct it.
-    pub details: String,
-}
-
-impl Finding {
-    /// Makes one of its parts.
-    pub fn new(msg: impl Into<String>, details: impl Into<String>) -> Self {
-        Self { msg: msg.into(), details: details.into() }
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.details.is_empty() { f.write_str(&self.msg) } else { write!(f, "{}; {}", self.msg, self.details) }
-    }
-}
-
-/// The state of the pod network on a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The JSON of the status file, which has one list for each severity.
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Status {
-    /// What cuts this node off. Its pod of cnm is not ready then.
-    pub failures: Vec<Finding>,
-    /// What cuts off single pods or other nodes.
-    pub problems: Vec<Finding>,
-    /// What may affect pods later.
-    pub warnings: Vec<Finding>,
+struct StatusJson {
+    failures: Vec<ProblemJson>,
+    problems: Vec<ProblemJson>,
+    warnings: Vec<ProblemJson>,
 }
 
-impl Status {
-    /// Adds the findings of another one.
-    pub fn extend(&mut self, other: Self) {
-        self.failures.extend(other.failures);
-        self.problems.extend(other.problems);
-        self.warnings.extend(other.warnings);
-    }
+#[derive(Serialize, Deserialize)]
+struct ProblemJson {
+    msg: String,
+    details: String,
+}
 
-    /// All findings, the worst first.
-    pub fn findings(&self) -> impl Iterator<Item = &Finding> {
-        self.failures.iter().chain(&self.problems).chain(&self.warnings)
-    }
+/// Replaces the status file.
+pub fn write(problems: &[Problem]) -> io::Result<()> {
+    let path = Path::new(FILE);
+    system::file::replace(path, &path.with_extension("new"), &encode(problems)?, Access::Public, Durability::Volatile)
+}
 
-    /// Replaces the file.
-    ///
-    /// # Errors
-    /// If it cannot be written.
-    pub fn write(&self) -> io::Result<()> {
-        let path = Path::new(FILE);
-        let bytes = serde_json::to_vec(self)?;
-        system::file::replace(path, &path.with_extension("new"), &bytes, Access::Public, Durability::Volatile)
+/// Reads the problems in the status file, the worst first. `None` if the daemon does not run.
+#[must_use]
+pub fn read() -> Option<Vec<Problem>> {
+    let modified = fs::metadata(FILE).and_then(|metadata| metadata.modified()).ok()?;
+    if modified.elapsed().is_ok_and(|age| age >= MAX_AGE) {
+        return None;
     }
+    decode(&fs::read(FILE).ok()?).ok()
+}
 
-    /// Reads the file. `None` if the daemon does not run.
-    #[must_use]
-    pub fn read() -> Option<Self> {
-        let age = fs::metadata(FILE).ok()?.modified().ok()?.elapsed().unwrap_or_default();
-        if age >= MAX_AGE {
-            return None;
-        }
-        serde_json::from_slice(&fs::read(FILE).ok()?).ok()
+fn encode(problems: &[Problem]) -> serde_json::Result<Vec<u8>> {
+    let mut json = StatusJson::default();
+    for problem in problems {
+        let list = match problem.severity {
+            Severity::Critical => &mut json.failures,
+            Severity::Error => &mut json.problems,
+            Severity::Warning => &mut json.warnings,
+        };
+        list.push(ProblemJson { msg: problem.msg.clone(), details: problem.details.clone() });
+    }
+    serde_json::to_vec(&json)
+}
+
+fn decode(bytes: &[u8]) -> serde_json::Result<Vec<Problem>> {
+    let json: StatusJson = serde_json::from_slice(bytes)?;
+    let mut problems = Vec::new();
+    problems.extend(json.failures.into_iter().map(|entry| Problem::critical(entry.msg, entry.details)));
+    problems.extend(json.problems.into_iter().map(|entry| Problem::error(entry.msg, entry.details)));
+    problems.extend(json.warnings.into_iter().map(|entry| Problem::warning(entry.msg, entry.details)));
+    Ok(problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_keeps_the_format_of_0_3_0() {
+        let file = concat!(
+            r#"{"failures":[{"msg":"a","details":"b"}],"problems":[{"msg":"c","details":""}],"#,
+            r#""warnings":[{"msg":"d","details":"e"}]}"#
+        );
+        let problems = [Problem::critical("a", "b"), Problem::error("c", ""), Problem::warning("d", "e")];
+        assert_eq!(decode(file.as_bytes()).unwrap(), problems);
+        assert_eq!(encode(&problems).unwrap(), file.as_bytes());
     }
 }

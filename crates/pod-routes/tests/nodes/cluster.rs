@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use cnm_tests::{Conf, Host, Lan, Sandbox};
-use pod_routes::status::Status;
-use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings};
+use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings, Update};
+use problem::Problem;
 
 pub(crate) struct Machine {
     pub(crate) pod: Sandbox,
@@ -20,20 +20,20 @@ impl Machine {
             .map(|ip| ip.parse().unwrap())
     }
 
-    pub(crate) fn synchronize(&mut self) -> Status {
+    pub(crate) fn synchronize(&mut self) -> Vec<Problem> {
         self.host.enter(|| self.router.synchronize()).unwrap()
     }
 
     /// Passes a change, and returns whether the router has handled it without looking at all nodes.
     pub(crate) fn update(&mut self, name: &str, node: Option<Node>) -> bool {
-        self.host.enter(|| self.router.update(name, node))
+        self.host.enter(|| self.router.update(name, node)) == Update::Done
     }
 
     /// Asserts that the kernel has exactly what the nodes need.
     #[track_caller]
     pub(crate) fn assert_settled(&mut self) {
         let before = self.router.changes();
-        assert_eq!((self.synchronize(), self.router.changes()), (Status::default(), before));
+        assert_eq!((self.synchronize(), self.router.changes()), (Vec::new(), before));
     }
 }
 

@@ -11,6 +11,7 @@ use cluster::{Cluster, Machine, node};
 use cnm_tests::Namespace;
 use pod_routes::Mode::{Direct, Vxlan};
 use pod_routes::Node;
+use problem::Severity;
 
 #[test]
 fn pods_and_nodes_reach_the_pods_of_others_and_a_second_look_changes_nothing() {
@@ -55,7 +56,7 @@ fn enters_tunnel(sender: &Namespace, from: &str, to: &str, receiver: &Machine) -
     let packet = [&[8, 0, 0, 0, 0, 0, 245, 0][..], &[0xff; 6], &[2; 6], &[0x88, 0xb5], &[0; 46]].concat();
     let (from, to): (IpAddr, IpAddr) = (from.parse().unwrap(), to.parse().unwrap());
     sender.enter(|| UdpSocket::bind((from, 49152)).unwrap().send_to(&packet, (to, 4789)).unwrap());
-    // The ping takes the same way, and comes after it.
+    // The ping takes the same path, so the VXLAN packet has arrived when the ping ends.
     sender.try_run(&format!("ping -c 1 -W 1 -I {from} {to}"));
     received() != before
 }
@@ -163,7 +164,7 @@ fn the_change_of_one_node_leaves_what_a_comparison_of_all_would() {
         (Some(Node { advertisement: direct, ..new.clone() }), true),
         (Some(Node { pod_cidrs: vec!["10.244.0.128/25".parse().unwrap()], ..new.clone() }), true),
         (None, true),
-        // They share the address of another node.
+        // The new node has the address of another node.
         (Some(Node { addresses: node(3, false).addresses, ..new }), false),
         (None, false),
     ] {
@@ -208,12 +209,11 @@ fn a_node_without_a_common_family_is_cut_off() {
     for (name, node) in &mut cluster.nodes {
         node.addresses.retain(|address| address.is_ipv6() == (name == "node1"));
     }
-    let counts = [first, second].map(|machine| {
+    let severities = [first, second].map(|machine| {
         machine.router.set_nodes(cluster.nodes.clone());
-        let status = machine.synchronize();
-        (status.failures.len(), status.problems.len())
+        Vec::from_iter(machine.synchronize().iter().map(|problem| problem.severity))
     });
-    assert_eq!(counts, [(1, 0), (0, 1)]);
+    assert_eq!(severities, [[Severity::Critical], [Severity::Error]]);
 }
 
 #[test]
@@ -222,7 +222,8 @@ fn routes_and_links_of_other_programs_are_named_and_stay() {
     let machine = &mut cluster.machines[0];
     for route in ["10.244.2.0/24 dev eth0", "blackhole 10.244.2.64/26", "fd00:244:0:2::/64 dev eth0"] {
         machine.host.run(&format!("ip route add {route}"));
-        let failures = machine.synchronize().failures;
+        let failures = machine.synchronize();
+        assert!(failures[0].is_critical());
         assert!(failures[0].msg.contains(route.trim_start_matches("blackhole ")), "{failures:?}");
         machine.host.run(&format!("ip route delete {route}"));
         machine.assert_settled();

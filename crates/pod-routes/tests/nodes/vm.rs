@@ -25,7 +25,9 @@ fn wireguard_encrypts_all_packets_of_pods_or_drops_them() {
     cluster.nodes.get_mut("node2").unwrap().advertisement = Some(other);
     let machine = &mut cluster.machines[0];
     machine.update("node2", cluster.nodes.remove("node2"));
-    assert!(machine.synchronize().problems[0].msg.contains("has the mode vxlan"));
+    let problems = machine.synchronize();
+    assert_eq!(problems[0].severity, problem::Severity::Error);
+    assert!(problems[0].msg.contains("has the mode vxlan"));
     machine.pod.assert_cannot_reach("10.244.2.2");
 
     let targets = Vec::from_iter(capture.frames().iter().filter_map(|frame| Some(frame.addresses()?.1.to_string())));
