@@ -54,7 +54,7 @@ all: ## build all programs in bin/
 # Only the image has it.
 cnm-kubernetes:
 	@scripts/install-packages build
-	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes --features client
+	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes
 	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" $(BIN_OUT) cnm-kubernetes
 
 image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
@@ -218,7 +218,6 @@ check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, c
 	scripts/check-dependencies
 	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
-	$(CARGO) clippy $(LOCKED) -p cnm-kubernetes --features client -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 
 ##@ Package and install

@@ -1,10 +1,14 @@
 //! The pod network of Kubernetes on one node: [`routed`], or the [`overlay`] of a cluster that began with 0.2.0.
 //!
-//! The binary `cnm-kubernetes` reads the API and runs the daemons. This library has all that needs no client.
+//! The binary `cnm-kubernetes` reads the API and runs the daemons. This library has everything that needs no client of
+//! the API, so it can be tested without a cluster.
 
 #![forbid(unsafe_code)]
 
+pub mod daemon;
+pub mod files;
 pub mod install;
+pub mod node_api;
 pub mod overlay;
 pub mod routed;
 pub mod settings;

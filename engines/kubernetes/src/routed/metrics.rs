@@ -1,7 +1,7 @@
 //! Serves the state of the node to Prometheus.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use anyhow::Context;
 /// The values of the metrics.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Metrics {
-    /// Whether the pod of cnm is ready.
+    /// Whether cnm's pod is ready.
     pub is_ready: bool,
     /// How many problems `cnm status` lists for the pod network.
     pub problems: usize,
-    /// The other nodes with cnm.
+    /// The number of other nodes with cnm.
     pub peers: usize,
-    /// Those of them that do not answer the probes.
+    /// The number of ready nodes that do not answer pings.
     pub unreachable: usize,
     /// How many objects of the kernel were changed.
     pub changes: usize,
@@ -39,15 +39,18 @@ impl Metrics {
     }
 }
 
-/// Answers each HTTP request at an address with the values that the result has then.
+/// Starts a thread that serves metrics at `address`. The caller updates the values through the returned mutex.
 ///
 /// # Errors
 /// If the address is in use.
 pub fn serve(address: SocketAddr) -> anyhow::Result<Arc<Mutex<Metrics>>> {
-    // A kernel without IPv6 refuses `[::]`.
-    let ipv4 = address.ip().is_unspecified().then(|| ([0; 4], address.port()).into());
-    let listener = TcpListener::bind(&*Vec::from_iter([address].into_iter().chain(ipv4)))
-        .with_context(|| format!("serve the metrics at {address}"))?;
+    let mut addresses = vec![address];
+    if address.ip().is_unspecified() {
+        // A kernel without IPv6 refuses `[::]`, so `0.0.0.0` is tried next.
+        addresses.push((Ipv4Addr::UNSPECIFIED, address.port()).into());
+    }
+    let listener =
+        TcpListener::bind(addresses.as_slice()).with_context(|| format!("serve the metrics at {address}"))?;
     let metrics = Arc::<Mutex<Metrics>>::default();
     let shared = Arc::clone(&metrics);
     std::thread::spawn(move || {
@@ -64,6 +67,5 @@ fn respond(mut client: TcpStream, text: &str) -> std::io::Result<()> {
     client.set_read_timeout(Some(Duration::from_secs(1)))?;
     // The kernel resets a connection that is closed with unread data.
     let _ = client.read(&mut [0; 8192])?;
-    let header = "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nConnection: close";
-    client.write_all(format!("{header}\r\nContent-Length: {}\r\n\r\n{text}", text.len()).as_bytes())
+    client.write_all(monitoring::http::response("text/plain; version=0.0.4", text).as_bytes())
 }

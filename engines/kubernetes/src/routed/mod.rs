@@ -1,5 +1,10 @@
-//! What a node with routed pods does beside the routes of `pod_routes`.
+//! The work of a node with routed pods. [`RoutedNode`] does it in rounds, and `pod_routes` changes the kernel.
 
 pub mod metrics;
-pub mod pods;
-pub mod probes;
+mod ping;
+mod pods;
+mod probes;
+mod round;
+mod saved_mtu;
+
+pub use round::RoutedNode;

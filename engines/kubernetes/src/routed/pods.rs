@@ -10,68 +10,71 @@ use libcni::runtime::Runtime;
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Netns};
 use pod_routes::NETWORK;
-use pod_routes::status::{Finding, Status};
-use serde_json::Value;
+use problem::Problem;
 use system::log;
+
+use super::saved_mtu::with_mtu;
 
 /// The pods of this node.
 #[derive(Default)]
-pub struct Pods {
-    /// The attachments without a sandbox at the previous look. Their runtime may have been deleting them.
+pub(crate) struct Pods {
+    /// The attachments that had no sandbox at the previous visit. They are freed only at the second visit, because
+    /// the runtime may be deleting them.
     unused: Vec<Attachment>,
 }
 
 impl Pods {
-    /// Looks at each pod. Returns what only its restart corrects.
-    ///
-    /// # Errors
-    /// If the saved results cannot be read.
-    pub fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Status> {
-        let (runtime, locator) = (Runtime::from_environment(), Locator::default());
-        let (previous, mut status) = (std::mem::take(&mut self.unused), Status::default());
-        let (mut moved, mut hidden) = (Vec::new(), Vec::new());
+    /// Corrects the MTU of each pod, and frees the addresses of lost sandboxes. Returns the problems that remain.
+    pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Vec<Problem>> {
+        let runtime = Runtime::from_environment();
+        let locator = Locator::default();
+        let previously_unused = std::mem::take(&mut self.unused);
+        let mut problems = Vec::new();
+        let mut outside_pod_cidr = Vec::new();
+        let mut hidden = Vec::new();
+
         for attachment in runtime.cache.read_network(NETWORK)?.attachments {
-            let (endpoint, pod) = (locator.locate(&attachment), describe(&attachment));
-            let done = if !endpoint.is_in_use && previous.contains(&attachment) {
-                let detached = detach(&runtime, &locator.resolve(&attachment)).map_err(anyhow::Error::from);
-                detached.map(|()| log::info(format!("freed the addresses of {pod}, whose sandbox is gone")))
+            let endpoint = locator.locate(&attachment);
+            let pod = describe(&attachment);
+            if !endpoint.is_in_use && previously_unused.contains(&attachment) {
+                match detach(&runtime, &locator.resolve(&attachment)) {
+                    Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
+                    Err(error) => problems.push(Problem::warning(format!("{pod}: {error}"), "")),
+                }
             } else if !endpoint.is_in_use {
                 self.unused.push(attachment);
-                continue;
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
-                moved.push(pod);
-                continue;
+                outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
-                continue;
+                // A link without cnm's mark may belong to another project's plugin, so it is left alone.
             } else if endpoint.netns_state != NetnsState::Exists {
                 hidden.push(format!("{pod} in {}", attachment.netns));
-                continue;
-            } else {
-                set_mtu(&runtime, &attachment, &endpoint.netns, mtu)
-            };
-            status.warnings.extend(done.err().map(|error| Finding::new(format!("{pod}: {error:#}"), "")));
+            } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
+                problems.push(Problem::warning(format!("{pod}: {error:#}"), ""));
+            }
         }
 
-        if !moved.is_empty() {
-            let msg = format!("these pods have addresses of a podCIDR that this node has lost: {}", moved.join(", "));
-            status.problems.push(Finding::new(msg, "delete them"));
+        if !outside_pod_cidr.is_empty() {
+            let pods = outside_pod_cidr.join(", ");
+            let msg = format!("these pods have addresses of a podCIDR that this node has lost: {pods}");
+            problems.push(Problem::error(msg, "delete them"));
         }
         if !hidden.is_empty() {
             let msg = format!("host ports are not restored for sandboxes that cnm cannot see: {}", hidden.join(", "));
-            status.warnings.push(Finding::new(msg, "set directories.sandboxes of the chart"));
+            problems.push(Problem::warning(
+                msg,
+                "set the chart's value directories.sandboxes to the runtime's directory of network namespaces",
+            ));
         }
-        Ok(status)
+        Ok(problems)
     }
 }
 
-/// Gives a running pod another MTU. Pods of a DaemonSet never leave their node.
+/// Changes the MTU of a running pod. Draining the node would not do that for the pods of a DaemonSet, which stay.
 fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
-    let mut config: Value = serde_json::from_slice(&attachment.config)?;
-    if config["plugins"][0]["type"] != "ptp" || config["plugins"][0]["mtu"] == mtu {
-        return Ok(());
-    }
+    let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
 
-    // Otherwise, a repair could restore the saved MTU.
+    // Without the lock, a concurrent repair could restore the old MTU from the saved configuration.
     let _lock = libcni::sandbox::lock(netns)?;
     let sandbox = Sandbox::open(netns, false).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;
@@ -79,9 +82,5 @@ fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) ->
         kernel.apply(netns, &[Change::Mtu(LinkName::Name(name), mtu)]).into_iter().collect::<Result<(), _>>()?;
     }
 
-    config["plugins"][0]["mtu"] = mtu.into();
-    let mut changed = Attachment { config: serde_json::to_vec(&config)?, ..attachment.clone() };
-    let interfaces = changed.result.as_mut().and_then(|result| result.get_mut("interfaces")?.as_array_mut());
-    interfaces.into_iter().flatten().take(2).filter_map(|one| one.get_mut("mtu")).for_each(|old| *old = mtu.into());
     Ok(runtime.cache.update(&changed)?)
 }

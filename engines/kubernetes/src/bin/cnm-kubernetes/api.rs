@@ -1,8 +1,10 @@
-//! Follows the nodes of the API, and writes to this one.
+//! Follows the nodes of the API, and patches this node's object.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use cnm_kubernetes::node_api::{NodeEvent, NodePatch};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use k8s_openapi::api::core::v1 as core;
@@ -11,43 +13,35 @@ use kube::api::{Patch, PatchParams};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Config, ResourceExt};
-use pod_routes::{Advertisement, Node, Nodes};
+use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// The annotation of a node that has its [`Advertisement`].
+/// The name of the annotation that holds a node's [`pod_routes::Advertisement`].
 const ANNOTATION: &str = "cnm.dev/pod-network";
-/// How many nodes are in memory at once with all their fields.
+/// How many nodes one request lists. It limits the memory for complete Node objects.
 const PAGE_SIZE: u32 = 50;
 /// The seconds after which a watch is renewed. A connection that is silent for longer is broken.
 const WATCH_SECONDS: u32 = 50;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the client.
+/// Creates the client of the Kubernetes API.
 ///
 /// # Errors
 /// If the pod has no service account.
 pub(crate) fn connect() -> anyhow::Result<Client> {
     let mut config = Config::incluster().context("read the service account of the pod")?;
-    (config.connect_timeout, config.read_timeout) =
-        (Some(WRITE_TIMEOUT), Some(Duration::from_secs((WATCH_SECONDS + 10).into())));
+    config.connect_timeout = Some(WRITE_TIMEOUT);
+    config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
     Client::try_from(config).context("create the client of the API")
 }
 
-/// The configuration of a watch: of all objects, or of the one with a name.
+/// Returns the configuration to watch the object `name`, or all objects if `name` is `None`.
 pub(crate) fn watch_config(name: Option<&str>) -> watcher::Config {
     let config = watcher::Config::default().page_size(PAGE_SIZE).timeout(WATCH_SECONDS);
     watcher::Config { field_selector: name.map(|name| format!("metadata.name={name}")), ..config }
 }
 
-/// What the API says.
-pub(crate) enum NodeEvent {
-    /// These are all nodes.
-    All(Nodes),
-    /// A node was added or changed, or with `None` deleted.
-    One(String, Option<Node>),
-}
-
-/// Lists the nodes, or the one with a name, and then reports each change. It goes on after an error.
+/// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.
 pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'static, anyhow::Result<NodeEvent>> {
     let mut listed = Nodes::new();
     let translate = move |event: Result<Event<core::Node>, watcher::Error>| {
@@ -72,44 +66,46 @@ pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'sta
 fn parse_node(node: core::Node) -> Node {
     let advertisement = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
     let status = node.status.unwrap_or_default();
-    let has = |kind| status.conditions.iter().flatten().any(|one| one.type_ == kind && one.status == "True");
-    let of_type = |kind| {
-        let addresses = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
-        Vec::from_iter(addresses.filter_map(|address| address.address.parse().ok()))
-    };
+
+    let mut addresses = addresses_of_type(&status, "InternalIP");
+    if addresses.is_empty() {
+        addresses = addresses_of_type(&status, "ExternalIP");
+    }
+
     let pod_cidrs = node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_default();
     Node {
-        addresses: Some(of_type("InternalIP")).filter(|list| !list.is_empty()).unwrap_or_else(|| of_type("ExternalIP")),
+        addresses,
         pod_cidrs: pod_cidrs.iter().filter_map(|pod_cidr| pod_cidr.parse().ok()).collect(),
         advertisement,
-        is_ready: has("Ready"),
-        is_network_unavailable: has("NetworkUnavailable"),
+        is_ready: has_condition(&status, "Ready"),
+        is_network_unavailable: has_condition(&status, "NetworkUnavailable"),
     }
 }
 
-/// Writes the annotation of this node, unless it has it. If the node `is_connected`, it also clears the condition
-/// `NetworkUnavailable`, which a cloud or an earlier pod network has set.
-pub(crate) async fn advertise(
-    client: &Client,
-    (name, node): (&str, &Node),
-    advertisement: &Advertisement,
-    is_connected: bool,
-) -> anyhow::Result<()> {
-    let clears = is_connected && node.is_network_unavailable;
-    if node.advertisement.as_ref() == Some(advertisement) && !clears {
-        return Ok(());
-    }
+fn addresses_of_type(status: &core::NodeStatus, address_type: &str) -> Vec<IpAddr> {
+    let addresses = status.addresses.iter().flatten().filter(|address| address.type_ == address_type);
+    addresses.filter_map(|address| address.address.parse().ok()).collect()
+}
 
-    let mut patch = json!({"metadata": {"annotations": {ANNOTATION: json!(advertisement).to_string()}}});
-    if clears {
+fn has_condition(status: &core::NodeStatus, name: &str) -> bool {
+    status.conditions.iter().flatten().any(|condition| condition.type_ == name && condition.status == "True")
+}
+
+/// Writes cnm's annotation of the node `name`, and clears its condition `NetworkUnavailable` if `change` says so.
+pub(crate) async fn patch_node(client: &Client, name: &str, change: NodePatch<'_>) -> anyhow::Result<()> {
+    let mut patch = json!({"metadata": {"annotations": {ANNOTATION: json!(change.advertisement).to_string()}}});
+    if change.clears_network_unavailable {
         let now = Timestamp::now().to_string();
         patch["status"] = json!({"conditions": [{
             "type": "NetworkUnavailable", "status": "False", "reason": "CnmIsUp", "message": "cnm routes the pods",
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         }]});
     }
-    let (api, parameters, patch) =
-        (Api::<core::Node>::all(client.clone()), PatchParams::default(), Patch::Strategic(patch));
-    let written = tokio::time::timeout(WRITE_TIMEOUT, api.patch_status(name, &parameters, &patch)).await;
-    written.context("the API does not answer").and_then(|result| Ok(result.map(drop)?)).context("annotate this node")
+
+    let api = Api::<core::Node>::all(client.clone());
+    tokio::time::timeout(WRITE_TIMEOUT, api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)))
+        .await
+        .context("annotate this node: the API does not answer")?
+        .context("annotate this node")?;
+    Ok(())
 }

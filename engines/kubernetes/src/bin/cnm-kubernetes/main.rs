@@ -3,8 +3,6 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod daemon;
-mod files;
 mod overlay;
 mod routed;
 
@@ -15,6 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use cnm_kubernetes::files;
 use cnm_kubernetes::settings::Settings;
 use nix::mount::{MsFlags, mount};
 use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};

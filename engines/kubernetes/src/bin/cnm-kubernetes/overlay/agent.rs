@@ -2,6 +2,8 @@
 
 use anyhow::{Context, bail};
 use caps::{CapSet, Capability};
+use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
+use cnm_kubernetes::files;
 use cnm_kubernetes::overlay::{network, nodes};
 use cnm_kubernetes::settings::Settings;
 use model::OVERLAY_AGENT_POD_SOCKET;
@@ -11,8 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::objects::{self, Objects};
 use super::stale_hosts;
-use crate::daemon::{Daemon, LastFailure, run_command};
-use crate::{api, files};
+use crate::api;
 
 const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT, "--socket", OVERLAY_AGENT_POD_SOCKET];
 

@@ -9,6 +9,9 @@ mod stale_hosts;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use cnm_kubernetes::daemon::{Daemon, LastFailure};
+use cnm_kubernetes::files;
+use cnm_kubernetes::node_api::{Connectivity, NodeEvent, NodePatch};
 use cnm_kubernetes::overlay::{of_cluster, settings_of};
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;
@@ -17,9 +20,7 @@ use pod_routes::{Advertisement, Mode, OverlaySettings};
 use system::log;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{self, NodeEvent};
-use crate::daemon::{Daemon, LastFailure};
-use crate::files;
+use crate::api;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long the API may need to list all nodes. The daemon must report to its liveness probe in time.
@@ -85,8 +86,10 @@ async fn advertise(client: Client, name: String, advertisement: Advertisement) {
             // `agent` logs it.
             Err(_) => None,
         };
-        if let Some(node) = node {
-            failure.report(api::advertise(&client, (&name, &node), &advertisement, true).await);
+        if let Some(node) = node
+            && let Some(patch) = NodePatch::needed(&node, &advertisement, Connectivity::Connected)
+        {
+            failure.report(api::patch_node(&client, &name, patch).await);
         }
     }
 }

@@ -4,15 +4,14 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::Context;
+use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
+use cnm_kubernetes::files;
 use cnm_kubernetes::overlay::network::is_compatible;
 use model::OVERLAY_AGENT_POD_SOCKET;
 use pod_routes::NETWORK;
 use system::file::Access;
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::daemon::{Daemon, LastFailure, run_command};
-use crate::files;
 
 /// How often it looks for a new configuration.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -4,6 +4,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
+use cnm_kubernetes::daemon::{LastFailure, run_command};
+use cnm_kubernetes::files;
+use cnm_kubernetes::node_api::NodeEvent;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1 as core;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -14,9 +17,7 @@ use serde_json::json;
 use system::log;
 use tokio::sync::watch;
 
-use crate::api::{self, NodeEvent};
-use crate::daemon::{LastFailure, run_command};
-use crate::files;
+use crate::api;
 
 /// The name of the Secret in the pod's namespace.
 const SECRET: &str = "cnm";

@@ -13,22 +13,22 @@ use tokio::time::{Instant, sleep_until};
 const START_TIME: Duration = Duration::from_secs(3);
 
 /// A daemon that may be running. It writes to the log of the container.
-pub(crate) struct Daemon {
+pub struct Daemon {
     command: &'static [&'static str],
     /// Further variables of its environment.
-    pub(crate) variables: Vec<(&'static str, String)>,
+    pub variables: Vec<(&'static str, String)>,
     child: Option<Child>,
     started: Instant,
 }
 
 impl Daemon {
     /// A stopped daemon. `command` is its binary and its arguments.
-    pub(crate) fn new(command: &'static [&'static str]) -> Self {
+    pub fn new(command: &'static [&'static str]) -> Self {
         Self { command, variables: Vec::new(), child: None, started: Instant::now() }
     }
 
     /// Starts it, unless it runs.
-    pub(crate) fn start(&mut self) -> anyhow::Result<()> {
+    pub fn start(&mut self) -> anyhow::Result<()> {
         if self.child.is_none() {
             let mut command = Command::new(self.command[0]);
             let child = command.args(&self.command[1..]).envs(self.variables.clone()).kill_on_drop(true).spawn();
@@ -39,7 +39,7 @@ impl Daemon {
     }
 
     /// Makes it read its configuration again, if it runs.
-    pub(crate) async fn reload(&self) {
+    pub async fn reload(&self) {
         sleep_until(self.started + START_TIME).await;
         self.signal(Signal::SIGHUP);
     }
@@ -52,7 +52,7 @@ impl Daemon {
     }
 
     /// Ends it, and waits for that.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
         if let Some(mut child) = self.child.take() {
             // Ignore errors: then there is no such process.
@@ -61,7 +61,7 @@ impl Daemon {
     }
 
     /// Waits until it ends by itself. kubelet then restarts the container, and counts it. Can be cancelled.
-    pub(crate) async fn failure(&mut self) -> anyhow::Error {
+    pub async fn failure(&mut self) -> anyhow::Error {
         let Some(child) = &mut self.child else { return std::future::pending().await };
         match child.wait().await {
             Ok(status) => anyhow!("{} has ended: {status}", self.command[0]),
@@ -71,7 +71,7 @@ impl Daemon {
 }
 
 /// Runs a short command, and returns its output. The error is what it has logged.
-pub(crate) async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(binary).args(arguments).output().await.with_context(|| format!("start {binary}"))?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "));
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -79,11 +79,11 @@ pub(crate) async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Res
 
 /// The last failure of a step that is tried again and again.
 #[derive(Default)]
-pub(crate) struct LastFailure(pub(crate) Option<String>);
+pub struct LastFailure(pub Option<String>);
 
 impl LastFailure {
     /// Logs a failure that differs from the previous one. Returns the value of a success.
-    pub(crate) fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
+    pub fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
         let message = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(new) = message.as_ref().filter(|_| message != self.0) {
             log::warn(format!("{new}; trying again"));

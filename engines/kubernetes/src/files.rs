@@ -9,52 +9,52 @@ use serde_json::Value;
 use system::file::{Access, Durability};
 
 /// The configuration of `overlay-agent`.
-pub(crate) const AGENT: &str = "/run/pod/overlay-agent.toml";
+pub const AGENT: &str = "/run/pod/overlay-agent.toml";
 /// The next configuration of `overlay-agent`, while it is checked.
-pub(crate) const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
+pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
 /// The last valid value of the Secret.
-pub(crate) const KEY: &str = "/run/pod/key";
+pub const KEY: &str = "/run/pod/key";
 /// The configuration that the network should have.
-pub(crate) const NETWORK: &str = "/run/pod/network.json";
+pub const NETWORK: &str = "/run/pod/network.json";
 /// Why the node is not ready. Empty if it is.
 const STATE: &str = "/run/pod/state";
 /// The file of the network. kubelet reports the node as ready when it exists.
-pub(crate) const INSTALLED: &str = "/etc/cni/net.d/10-cnm.conflist";
+pub const INSTALLED: &str = "/etc/cni/net.d/10-cnm.conflist";
 /// After this time without a report, the daemon counts as hung. It may wait 30 seconds for a lock.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 
 /// The configuration that the node has.
-pub(crate) fn installed() -> Option<Value> {
+pub fn installed() -> Option<Value> {
     serde_json::from_str(&read(INSTALLED)?).ok()
 }
 
 /// Tells the probes that the daemon works, and why the node is not ready.
-pub(crate) fn report(failure: Option<&str>) -> anyhow::Result<()> {
+pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
     write(STATE, failure.unwrap_or_default(), Access::Private)?;
     File::open(STATE).and_then(|file| file.set_modified(SystemTime::now())).with_context(|| format!("touch {STATE}"))
 }
 
 /// The readiness probe. kubelet makes an Event of its error.
-pub(crate) fn check_ready() -> anyhow::Result<()> {
+pub fn check_ready() -> anyhow::Result<()> {
     let failure = read(STATE).context("the daemon has not started yet")?;
     ensure!(failure.is_empty(), failure);
     Ok(())
 }
 
 /// The liveness probe.
-pub(crate) fn check_alive() -> anyhow::Result<()> {
+pub fn check_alive() -> anyhow::Result<()> {
     let silence = fs::metadata(STATE)?.modified()?.elapsed().unwrap_or_default();
     ensure!(silence < MAX_SILENCE, "the daemon has not worked for {} seconds", silence.as_secs());
     Ok(())
 }
 
 /// The content of a file. `None` if it does not exist.
-pub(crate) fn read(path: &str) -> Option<String> {
+pub fn read(path: &str) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
 /// Replaces a file, unless it has this content.
-pub(crate) fn write(path: &str, content: &str, access: Access) -> anyhow::Result<()> {
+pub fn write(path: &str, content: &str, access: Access) -> anyhow::Result<()> {
     if read(path).as_deref() == Some(content) {
         return Ok(());
     }
@@ -64,6 +64,6 @@ pub(crate) fn write(path: &str, content: &str, access: Access) -> anyhow::Result
 }
 
 /// Deletes a file if it exists.
-pub(crate) fn remove(path: &str) -> anyhow::Result<()> {
+pub fn remove(path: &str) -> anyhow::Result<()> {
     system::file::remove(Path::new(path)).map(drop).with_context(|| format!("delete {path}"))
 }

@@ -1,0 +1,41 @@
+//! What the daemon reads from the Kubernetes API and writes to it, independent of the client.
+
+use pod_routes::{Advertisement, Node, Nodes};
+
+/// An event of the watch of nodes.
+pub enum NodeEvent {
+    /// The API has listed all nodes.
+    All(Nodes),
+    /// The node with this name was added or changed, or deleted if the value is `None`.
+    One(String, Option<Node>),
+}
+
+/// Whether a node's pods reach the rest of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Connectivity {
+    /// The node has no critical problem.
+    Connected,
+    /// The node has a critical problem.
+    CutOff,
+}
+
+/// A change of this node's object in the API.
+#[derive(Debug)]
+pub struct NodePatch<'a> {
+    /// The new value of cnm's annotation.
+    pub advertisement: &'a Advertisement,
+    /// Whether to clear the condition `NetworkUnavailable`, which a cloud or an earlier pod network has set.
+    pub clears_network_unavailable: bool,
+}
+
+impl<'a> NodePatch<'a> {
+    /// Returns the patch that `node` needs. `None` if the API is up to date.
+    #[must_use]
+    pub fn needed(node: &Node, advertisement: &'a Advertisement, connectivity: Connectivity) -> Option<Self> {
+        let clears_network_unavailable = connectivity == Connectivity::Connected && node.is_network_unavailable;
+        if node.advertisement.as_ref() == Some(advertisement) && !clears_network_unavailable {
+            return None;
+        }
+        Some(Self { advertisement, clears_network_unavailable })
+    }
+}

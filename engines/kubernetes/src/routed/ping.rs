@@ -1,0 +1,54 @@
+//! Pings many addresses at once, through one raw socket.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use monitoring::echo;
+use socket2::{Domain, Protocol, Socket, Type};
+
+const TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Sends one echo request from `source` to each destination, and returns the destinations that reply.
+pub(super) fn ping_all(
+    source: IpAddr,
+    destinations: impl Iterator<Item = IpAddr>,
+    identifier: u16,
+) -> io::Result<BTreeSet<IpAddr>> {
+    let socket = open_icmp_socket(source)?;
+    let mut awaited = BTreeSet::new();
+    for destination in destinations {
+        let request = echo::request(destination, u32::from(identifier) << u16::BITS);
+        // Sending fails for a destination without a route, which then counts as not replying.
+        if socket.send_to(&request, (destination, 0)).is_ok() {
+            awaited.insert(destination);
+        }
+    }
+
+    let deadline = Instant::now() + TIMEOUT;
+    let mut replied = BTreeSet::new();
+    let mut packet = [0; 128];
+    while !awaited.is_empty() {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            break;
+        }
+        socket.set_read_timeout(Some(remaining))?;
+        let Ok((length, sender)) = socket.recv_from(&mut packet) else { continue };
+        if echo::reply_number(&packet[..length], sender.ip()).is_some() && awaited.remove(&sender.ip()) {
+            replied.insert(sender.ip());
+        }
+    }
+    Ok(replied)
+}
+
+/// Opens a raw ICMP socket. The type `UdpSocket` only lends its methods to send and receive datagrams.
+fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
+    let socket = match source {
+        IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,
+        IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?,
+    };
+    socket.bind(&SocketAddr::new(source, 0).into())?;
+    Ok(socket.into())
+}

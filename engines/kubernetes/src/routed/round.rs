@@ -1,0 +1,205 @@
+//! One round of a node with routed pods: correct the routes, write the CNI configuration, ping other nodes, and
+//! advertise this node.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use pod_routes::{NETWORK, Nodes, Router, Update};
+use problem::Problem;
+use system::file::Access;
+use system::log;
+
+use super::metrics::Metrics;
+use super::pods::Pods;
+use super::probes::Probes;
+use crate::daemon::run_command;
+use crate::files;
+use crate::node_api::{Connectivity, NodeEvent, NodePatch};
+use crate::overlay::settings_of;
+use crate::settings::Settings;
+
+/// The pause between two visits of the pods.
+const PODS_INTERVAL: Duration = Duration::from_secs(10);
+/// After comparing all routes with the kernel, the daemon pauses this many times as long as the comparison took.
+const ROUTES_PAUSE_FACTOR: u32 = 200;
+/// The longest pause between two comparisons of all routes.
+const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
+
+/// The last result of a step that is too costly for every round.
+struct PeriodicStep {
+    problems: Vec<Problem>,
+    due: Instant,
+}
+
+impl PeriodicStep {
+    fn due_now() -> Self {
+        Self { problems: Vec::new(), due: Instant::now() }
+    }
+}
+
+/// The state of the daemon on a node with routed pods.
+pub struct RoutedNode {
+    settings: Settings,
+    router: Router,
+    /// Whether the API has listed the nodes since the daemon started.
+    has_nodes: bool,
+    /// Whether a round has written the node's CNI configuration.
+    has_network: bool,
+    /// The error of the watch of nodes, if its last event was an error.
+    api_error: Option<String>,
+    route_comparison: PeriodicStep,
+    pods: Pods,
+    pod_visit: PeriodicStep,
+    probes: Probes,
+}
+
+impl RoutedNode {
+    /// Creates the state. Nothing on the node changes before the first round.
+    pub fn new(settings: Settings) -> anyhow::Result<Self> {
+        Ok(Self {
+            router: Router::new(settings.routed(), Nodes::new())?,
+            settings,
+            has_nodes: false,
+            has_network: false,
+            api_error: None,
+            route_comparison: PeriodicStep::due_now(),
+            pods: Pods::default(),
+            pod_visit: PeriodicStep::due_now(),
+            probes: Probes::default(),
+        })
+    }
+
+    /// Applies an event of the watch of nodes. After [`Update::NeedsFullSync`], a round must follow soon.
+    pub fn handle(&mut self, event: anyhow::Result<NodeEvent>) -> Update {
+        self.api_error = event.as_ref().err().map(ToString::to_string);
+        match event {
+            Ok(NodeEvent::All(nodes)) => {
+                if !self.has_nodes {
+                    let mode = self.settings.mode_among(&nodes);
+                    log::info(format!("routing the pods in the mode {mode}"));
+                    self.router.set_mode(mode);
+                }
+                self.router.set_nodes(nodes);
+                self.has_nodes = true;
+                Update::NeedsFullSync
+            }
+            Ok(NodeEvent::One(name, node)) => self.router.update(&name, node),
+            Err(_) => Update::Done,
+        }
+    }
+
+    /// Runs one round, and returns the node's problems. `patch_node` writes a change of this node to the API.
+    pub async fn run_round(
+        &mut self,
+        patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
+    ) -> Vec<Problem> {
+        if !self.has_nodes {
+            let msg = self.api_error.as_deref().unwrap_or("the API has not listed the nodes yet");
+            let advice = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must name the API server";
+            return vec![Problem::critical(msg, advice)];
+        }
+
+        let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
+        let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {
+            return problems;
+        };
+
+        if node.advertisement.as_ref() == Some(&wiring.advertisement) {
+            match self.probes.run(wiring, self.router.nodes()).context("ping the other nodes") {
+                Ok(unreachable) => problems.extend(unreachable),
+                Err(error) => problems.push(critical(&error)),
+            }
+        } else {
+            // Other nodes cannot reply before they see this node's annotation, so pinging would only delay writing it.
+            problems.push(Problem::critical("the other nodes do not know this node's mode yet", ""));
+        }
+
+        if let Some(patch) = NodePatch::needed(node, &wiring.advertisement, connectivity(&problems))
+            && let Err(error) = patch_node(patch).await
+        {
+            problems.insert(0, critical(&error));
+        }
+        problems
+    }
+
+    /// Gives the node its routes and its CNI configuration.
+    async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
+        let has_overlay = files::installed().as_ref().and_then(settings_of).is_some();
+        if has_overlay {
+            run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("remove the overlay")?;
+            log::warn("removed the overlay; its pods have no network until they are deleted");
+        }
+        if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
+            // No new pod may get an address of the previous podCIDR, which Kubernetes can give to another node.
+            files::remove(files::INSTALLED)?;
+        }
+
+        let start = Instant::now();
+        if self.router.wiring().is_none() || start >= self.route_comparison.due {
+            let problems = self.router.synchronize()?;
+            let pause = (start.elapsed() * ROUTES_PAUSE_FACTOR).min(MAX_ROUTES_PAUSE);
+            self.route_comparison = PeriodicStep { problems, due: start + pause };
+        }
+        let wiring = self.router.wiring().context("the node has no routes")?;
+        let configuration = pod_routes::configuration(&wiring.pod_cidrs, wiring.mtu);
+        files::write(files::INSTALLED, &format!("{configuration:#}\n"), Access::Public)?;
+        self.has_network = true;
+
+        if start >= self.pod_visit.due {
+            let problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
+            self.pod_visit = PeriodicStep { problems, due: start + PODS_INTERVAL };
+        }
+
+        let mut problems = Vec::from_iter(find_preceding_network()?);
+        problems.extend_from_slice(&self.route_comparison.problems);
+        problems.extend_from_slice(&self.pod_visit.problems);
+        Ok(problems)
+    }
+
+    /// Whether a round has written the node's CNI configuration.
+    #[must_use]
+    pub const fn has_network(&self) -> bool {
+        self.has_network
+    }
+
+    /// Returns this node's address in the API. `None` if no interface has that address any more.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        let address = *self.router.nodes().get(&self.settings.node)?.addresses.first()?;
+        linux::is_own_address(address).unwrap_or(true).then_some(address)
+    }
+
+    /// Returns the metrics after a round that has found `problems`.
+    #[must_use]
+    pub fn metrics(&self, problems: &[Problem]) -> Metrics {
+        Metrics {
+            is_ready: connectivity(problems) == Connectivity::Connected,
+            problems: problems.iter().filter(|problem| !problem.is_warning()).count(),
+            peers: self.router.wiring().map_or(0, |wiring| wiring.peers.len()),
+            unreachable: self.probes.unreachable_nodes(),
+            changes: self.router.changes(),
+        }
+    }
+}
+
+fn critical(error: &anyhow::Error) -> Problem {
+    Problem::critical(format!("{error:#}"), "")
+}
+
+fn connectivity(problems: &[Problem]) -> Connectivity {
+    if problems.iter().any(Problem::is_critical) { Connectivity::CutOff } else { Connectivity::Connected }
+}
+
+/// Reports a network file that sorts before cnm's file, because the runtime connects pods to the first network.
+fn find_preceding_network() -> anyhow::Result<Option<Problem>> {
+    let cnm_file = Path::new(files::INSTALLED);
+    match libcni::configuration::first_file(&cnm_file.with_file_name(""))? {
+        Some(first) if first != cnm_file => {
+            let msg = format!("new pods get the network of {}, because it comes first", first.display());
+            Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")))
+        }
+        _ => Ok(None),
+    }
+}

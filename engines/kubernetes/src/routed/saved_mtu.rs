@@ -1,0 +1,27 @@
+//! Parses and rewrites the MTU in the configuration and the result that the runtime has saved for a pod.
+
+use libcni::cache::Attachment;
+use serde_json::Value;
+
+/// `ptp` lists the two ends of its veth pair first in a result.
+const VETH_ENDS: usize = 2;
+
+/// Returns the attachment with another MTU. `None` if it has that MTU, or if `ptp` has not connected the pod.
+pub(super) fn with_mtu(attachment: &Attachment, mtu: u32) -> serde_json::Result<Option<Attachment>> {
+    let mut config: Value = serde_json::from_slice(&attachment.config)?;
+    let Some(plugin) = config.pointer_mut("/plugins/0") else { return Ok(None) };
+    if plugin["type"] != "ptp" || plugin["mtu"] == mtu {
+        return Ok(None);
+    }
+    plugin["mtu"] = mtu.into();
+
+    let mut changed = Attachment { config: serde_json::to_vec(&config)?, ..attachment.clone() };
+    if let Some(result) = &mut changed.result
+        && let Some(Value::Array(interfaces)) = result.get_mut("interfaces")
+    {
+        for saved_mtu in interfaces.iter_mut().take(VETH_ENDS).filter_map(|interface| interface.get_mut("mtu")) {
+            *saved_mtu = mtu.into();
+        }
+    }
+    Ok(Some(changed))
+}
