@@ -1,0 +1,178 @@
+//! The round of a node with routed pods, on a real kernel. The test plays the Kubernetes API.
+
+#![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
+
+use std::fs;
+
+use anyhow::anyhow;
+use cnm_kubernetes::files;
+use cnm_kubernetes::node_api::NodeEvent;
+use cnm_kubernetes::routed::RoutedNode;
+use cnm_kubernetes::settings::Settings;
+use cnm_tests::{Host, Lan};
+use futures_util::FutureExt;
+use pod_routes::{Node, Nodes, Update};
+use problem::Problem;
+
+/// A daemon on its host, and the host's Node object in the API.
+struct TestNode {
+    name: String,
+    object: Node,
+    daemon: RoutedNode,
+    host: Host,
+    patch_count: usize,
+}
+
+impl TestNode {
+    /// Starts a daemon that has not heard from the API yet.
+    fn start(lan: &Lan, number: u8) -> Self {
+        let host = Host::new();
+        lan.connect(&host, 100 + number);
+        host.run("mkdir -p /etc/cni/net.d");
+
+        let name = format!("node{number}");
+        let object = Node {
+            addresses: vec![[10, 1, 2, 100 + number].into()],
+            pod_cidrs: vec![format!("10.244.{number}.0/24").parse().unwrap()],
+            advertisement: None,
+            is_ready: true,
+            is_network_unavailable: true,
+        };
+        let settings = Settings::parse(|variable| if variable == "NODE_NAME" { name.clone() } else { String::new() });
+        let daemon = host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
+        Self { name, object, daemon, host, patch_count: 0 }
+    }
+
+    /// Starts a daemon to which the API has listed only its own node.
+    fn listed(lan: &Lan, number: u8) -> Self {
+        let mut node = Self::start(lan, number);
+        let nodes = Nodes::from([(node.name.clone(), node.object.clone())]);
+        assert_eq!(node.send(NodeEvent::All(nodes)), Update::NeedsFullSync);
+        node
+    }
+
+    fn send(&mut self, event: NodeEvent) -> Update {
+        self.host.enter(|| self.daemon.handle(Ok(event)))
+    }
+
+    fn event(&self) -> NodeEvent {
+        NodeEvent::One(self.name.clone(), Some(self.object.clone()))
+    }
+
+    /// Runs a round, and passes the patched Node object back to the daemon, as the API's watch would.
+    fn run_round(&mut self) -> Vec<Problem> {
+        let problems = self.host.enter(|| {
+            let round = self.daemon.run_round(async |patch| {
+                self.object.advertisement = Some(patch.advertisement.clone());
+                self.object.is_network_unavailable &= !patch.clears_network_unavailable;
+                self.patch_count += 1;
+                Ok(())
+            });
+            round.now_or_never().unwrap()
+        });
+        self.send(self.event());
+        problems
+    }
+
+    fn network_file(&self) -> Option<String> {
+        self.host.enter(|| fs::read_to_string(files::INSTALLED).ok())
+    }
+}
+
+#[track_caller]
+fn assert_unready(problems: &[Problem], reason: &str) {
+    let first = problems.iter().find(|problem| problem.is_critical());
+    assert!(first.is_some_and(|problem| problem.to_string().contains(reason)), "{reason}: {problems:?}");
+}
+
+#[test]
+fn a_node_without_the_api_gets_no_network_and_says_why() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::start(&lan, 1);
+    node.daemon.handle(Err(anyhow!("connection refused")));
+
+    assert_unready(&node.run_round(), "connection refused; kube-proxy must run");
+    assert_eq!(node.network_file(), None);
+    assert!(!node.daemon.has_network());
+}
+
+#[test]
+fn a_new_node_is_advertised_then_available_and_then_left_alone() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+
+    assert_unready(&node.run_round(), "do not know this node's mode");
+    assert!(node.network_file().unwrap().contains("10.244.1.0/24"));
+    assert!(node.object.is_network_unavailable);
+
+    assert_eq!(node.run_round(), []);
+    assert!(!node.object.is_network_unavailable);
+
+    assert_eq!(node.run_round(), []);
+    assert_eq!(node.patch_count, 2);
+}
+
+#[test]
+fn a_refused_annotation_is_the_first_problem() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+
+    let problems = node.host.enter(|| node.daemon.run_round(async |_| Err(anyhow!("forbidden"))).now_or_never());
+
+    assert_unready(&problems.unwrap(), "forbidden");
+}
+
+#[test]
+fn a_node_is_ready_only_when_another_node_replies_through_the_tunnel() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut first = TestNode::listed(&lan, 1);
+    let mut second = TestNode::listed(&lan, 2);
+    first.run_round();
+    second.run_round();
+
+    // The second node has no route back yet.
+    first.send(second.event());
+    for _ in 0..3 {
+        assert_unready(&first.run_round(), "no other node has answered");
+    }
+    let problems = first.run_round();
+    assert_unready(&problems, "open UDP port 4789");
+    assert_eq!(first.daemon.metrics(&problems).unreachable, 1);
+    assert!(first.object.is_network_unavailable);
+
+    second.send(first.event());
+    assert_eq!(second.run_round(), []);
+    assert_eq!(first.run_round(), []);
+}
+
+#[test]
+fn the_network_file_returns_until_the_node_is_deleted() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.run_round();
+    let original = node.network_file();
+
+    node.host.write_file(files::INSTALLED, "{");
+    assert_eq!(node.run_round(), []);
+    assert_eq!(node.network_file(), original);
+
+    node.send(NodeEvent::One(node.name.clone(), None));
+    assert_unready(&node.run_round(), "is not in the API");
+    assert_eq!(node.network_file(), None);
+}
+
+#[test]
+fn another_pod_network_that_comes_first_makes_the_node_unready() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    let other_network = r#"{"cniVersion": "1.0.0", "name": "other", "plugins": [{"type": "bridge"}]}"#;
+    node.host.write_file("/etc/cni/net.d/05-other.conflist", other_network);
+
+    assert_unready(&node.run_round(), "05-other.conflist");
+}
