@@ -2,9 +2,9 @@
 
 # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
 mode: ""
-# The MTU of the pods. Empty: that of the node, minus the headers of the tunnel.
+# The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
 mtu: ""
-# The subnets that see the addresses of pods.
+# The subnets to which pods' packets are not masqueraded.
 noMasquerade: []
 
 image:
@@ -24,7 +24,7 @@ metrics:
   scrape: false
   port: 9794
 
-# The API server, if the pods of cnm cannot reach it through kube-proxy.
+# The API server, if cnm's pods cannot reach it through kube-proxy.
 api:
   host: ""
   port: 6443

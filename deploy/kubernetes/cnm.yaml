@@ -97,9 +97,9 @@ spec:
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
         - {name: MODE, value: ""}
-        # The MTU of the pods. Empty: that of the node, minus the headers of the tunnel.
+        # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: ""}
-        # The subnets that see the addresses of pods, with commas between them.
+        # The subnets to which pods' packets are not masqueraded, with commas between them.
         - {name: NO_MASQUERADE, value: ""}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: METRICS_ADDRESS, value: "127.0.0.1:9794"}

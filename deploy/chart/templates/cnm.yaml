@@ -99,9 +99,9 @@ spec:
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
         - {name: MODE, value: {{ quote .Values.mode }}}
-        # The MTU of the pods. Empty: that of the node, minus the headers of the tunnel.
+        # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: {{ .Values.mtu | default "" | quote }}}
-        # The subnets that see the addresses of pods, with commas between them.
+        # The subnets to which pods' packets are not masqueraded, with commas between them.
         - {name: NO_MASQUERADE, value: {{ join "," .Values.noMasquerade | quote }}}
         {{- with .Values.api.host }}
         - {name: KUBERNETES_SERVICE_HOST, value: {{ quote . }}}

@@ -9,25 +9,25 @@ use system::log;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
-/// How long a new process may need until it handles SIGHUP, which would end it before.
+/// How long a new process may need to install its handler for SIGHUP. An earlier SIGHUP would end the process.
 const START_TIME: Duration = Duration::from_secs(3);
 
 /// A daemon that may be running. It writes to the log of the container.
 pub struct Daemon {
     command: &'static [&'static str],
-    /// Further variables of its environment.
+    /// Additional variables for the daemon's environment.
     pub variables: Vec<(&'static str, String)>,
     child: Option<Child>,
     started: Instant,
 }
 
 impl Daemon {
-    /// A stopped daemon. `command` is its binary and its arguments.
+    /// Describes a daemon without starting it. `command` is its binary and its arguments.
     pub fn new(command: &'static [&'static str]) -> Self {
         Self { command, variables: Vec::new(), child: None, started: Instant::now() }
     }
 
-    /// Starts it, unless it runs.
+    /// Starts the daemon, unless it is running.
     pub fn start(&mut self) -> anyhow::Result<()> {
         if self.child.is_none() {
             let mut command = Command::new(self.command[0]);
@@ -38,7 +38,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Makes it read its configuration again, if it runs.
+    /// Sends SIGHUP, so that a running daemon reads its configuration again.
     pub async fn reload(&self) {
         sleep_until(self.started + START_TIME).await;
         self.signal(Signal::SIGHUP);
@@ -46,12 +46,12 @@ impl Daemon {
 
     fn signal(&self, signal: Signal) {
         if let Some(id) = self.child.as_ref().and_then(Child::id) {
-            // Ignore errors: `failure` reports that it has ended.
+            // Ignore errors: `failure` reports a daemon that has ended.
             let _ = kill(Pid::from_raw(id.cast_signed()), signal);
         }
     }
 
-    /// Ends it, and waits for that.
+    /// Sends SIGTERM, and waits until the daemon has ended.
     pub async fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
         if let Some(mut child) = self.child.take() {
@@ -60,7 +60,9 @@ impl Daemon {
         }
     }
 
-    /// Waits until it ends by itself. kubelet then restarts the container, and counts it. Can be cancelled.
+    /// Waits until the daemon ends unexpectedly. The caller then exits, so that kubelet restarts the container.
+    ///
+    /// The future can be cancelled.
     pub async fn failure(&mut self) -> anyhow::Error {
         let Some(child) = &mut self.child else { return std::future::pending().await };
         match child.wait().await {
@@ -70,7 +72,7 @@ impl Daemon {
     }
 }
 
-/// Runs a short command, and returns its output. The error is what it has logged.
+/// Runs a short command, and returns its output. If the command fails, the error is its stderr.
 pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(binary).args(arguments).output().await.with_context(|| format!("start {binary}"))?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "));
@@ -85,7 +87,9 @@ impl LastFailure {
     /// Logs a failure that differs from the previous one. Returns the value of a success.
     pub fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
         let message = result.as_ref().err().map(|error| format!("{error:#}"));
-        if let Some(new) = message.as_ref().filter(|_| message != self.0) {
+        if let Some(new) = &message
+            && message != self.0
+        {
             log::warn(format!("{new}; trying again"));
         }
         self.0 = message;

@@ -1,4 +1,4 @@
-//! The files of the daemon. Those in `/run/pod` are in the pod's own volume, which survives the restart of a container.
+//! The files of the daemon. `/run/pod` is the pod's own volume, which survives the restart of a container.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -16,19 +16,19 @@ pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
 pub const KEY: &str = "/run/pod/key";
 /// The configuration that the network should have.
 pub const NETWORK: &str = "/run/pod/network.json";
-/// Why the node is not ready. Empty if it is.
+/// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";
-/// The file of the network. kubelet reports the node as ready when it exists.
+/// The pod network's CNI configuration. kubelet reports the node as ready when this file exists.
 pub const INSTALLED: &str = "/etc/cni/net.d/10-cnm.conflist";
 /// After this time without a report, the daemon counts as hung. It may wait 30 seconds for a lock.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 
-/// The configuration that the node has.
+/// Reads the node's CNI configuration. `None` if the file is missing or broken.
 pub fn installed() -> Option<Value> {
     serde_json::from_str(&read(INSTALLED)?).ok()
 }
 
-/// Tells the probes that the daemon works, and why the node is not ready.
+/// Records for kubelet's probes that the daemon is alive, and the `failure` for which the node is not ready.
 pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
     write(STATE, failure.unwrap_or_default(), Access::Private)?;
     File::open(STATE).and_then(|file| file.set_modified(SystemTime::now())).with_context(|| format!("touch {STATE}"))
@@ -48,7 +48,7 @@ pub fn check_alive() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The content of a file. `None` if it does not exist.
+/// Reads a file. `None` if it cannot be read.
 pub fn read(path: &str) -> Option<String> {
     fs::read_to_string(path).ok()
 }

@@ -8,28 +8,29 @@ use pod_routes::{Mode, Nodes, OverlaySettings};
 
 /// The most subnets without masquerading. Each has a rule, and all rules must fit into one transaction.
 const MAX_UNMASQUERADED: usize = 100;
+const IPV4_MIN_MTU: u16 = 68;
 
-/// What the manifest says about the pod network. `None` and empty lists: it is not set.
+/// What the manifest says about the pod network. A variable that is not set gives `None` or an empty list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// `NODE_NAME`: the name of this node.
     pub node: String,
-    /// `MODE`.
+    /// `MODE`: how pods' packets get to other nodes.
     pub mode: Option<Mode>,
     /// `MTU` of the pods' interfaces.
     pub mtu: Option<u16>,
-    /// `NO_MASQUERADE`: the subnets that see the addresses of pods.
+    /// `NO_MASQUERADE`: the destinations to which pods' packets are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
-    /// `METRICS_ADDRESS`.
+    /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
     /// `POD_SUBNETS` of 0.2.0: the subnets of all pods.
     pub subnets: Vec<IpNet>,
-    /// `ENCRYPTED` of 0.2.0.
+    /// `ENCRYPTED` of 0.2.0: whether WireGuard encrypts pods' packets.
     pub encrypted: Option<bool>,
 }
 
 impl Settings {
-    /// Parses the values that `variable` returns. It returns an empty string for a variable that is not set.
+    /// Parses the environment. The function `variable` returns an empty string for a variable that is not set.
     ///
     /// # Errors
     /// If a value is not valid. The error names its variable.
@@ -60,7 +61,7 @@ impl Settings {
             text => Some(
                 text.parse()
                     .ok()
-                    .filter(|mtu| *mtu >= 68)
+                    .filter(|mtu| *mtu >= IPV4_MIN_MTU)
                     .with_context(|| format!("MTU: expected a number of bytes, like 1400, not {text:?}"))?,
             ),
         };
@@ -71,8 +72,8 @@ impl Settings {
             }
         };
 
-        let [subnets, unmasqueraded] = ["POD_SUBNETS", "NO_MASQUERADE"].map(|name| parse_subnets(name, &value(name)));
-        let (subnets, unmasqueraded) = (subnets?, IpNet::aggregate(&unmasqueraded?));
+        let subnets = parse_subnets("POD_SUBNETS", &value("POD_SUBNETS"))?;
+        let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
         ensure!(unmasqueraded.len() <= MAX_UNMASQUERADED, "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets");
         Ok(Self { node, mode, mtu, unmasqueraded, metrics, subnets, encrypted })
     }
@@ -81,11 +82,15 @@ impl Settings {
     #[must_use]
     pub fn routed(&self) -> pod_routes::Settings {
         let default = if self.encrypted == Some(true) { Mode::Wireguard } else { Mode::Vxlan };
-        let (node, unmasqueraded) = (self.node.clone(), self.unmasqueraded.clone());
-        pod_routes::Settings { node, mode: self.mode.unwrap_or(default), mtu: self.mtu.map(u32::from), unmasqueraded }
+        pod_routes::Settings {
+            node: self.node.clone(),
+            mode: self.mode.unwrap_or(default),
+            mtu: self.mtu.map(u32::from),
+            unmasqueraded: self.unmasqueraded.clone(),
+        }
     }
 
-    /// The mode of the routed network among these nodes. A manifest without `MODE` must not end the encryption.
+    /// Chooses this node's mode. Without `MODE`, a cluster whose `nodes` advertise WireGuard stays encrypted.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
@@ -96,8 +101,10 @@ impl Settings {
         if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
     }
 
-    /// The settings of the overlay. With `POD_SUBNETS` they mean what they did in 0.2.0. Without it, what is not set
-    /// stays as in the `current` overlay.
+    /// Combines the manifest with the `current` overlay's settings. `None` if neither has the pods' subnets.
+    ///
+    /// A variable that is not set keeps its current value. The exception is a manifest with `POD_SUBNETS`: there, as
+    /// in 0.2.0, an empty `MTU` selects the largest MTU that fits.
     #[must_use]
     pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
         let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);

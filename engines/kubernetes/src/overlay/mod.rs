@@ -9,25 +9,28 @@ use serde_json::Value;
 
 use crate::settings::Settings;
 
-/// The settings in the configuration of a node. `None` if that is not an overlay.
+/// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
 #[must_use]
 pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
-    let plugin = Some(&configuration["plugins"][0]).filter(|plugin| plugin["type"] == "vxlan-overlay")?;
+    let plugin = &configuration["plugins"][0];
+    if plugin["type"] != "vxlan-overlay" {
+        return None;
+    }
     let subnets = plugin["ipam"]["ranges"].as_array()?.iter().filter_map(|set| set[0]["subnet"].as_str()?.parse().ok());
     let mtu = plugin["mtu"].as_u64().and_then(|mtu| mtu.try_into().ok());
     Some(OverlaySettings { subnets: subnets.collect(), encrypted: plugin["encrypted"] == true, mtu })
 }
 
-/// The overlay that a node without one joins, in a cluster whose Secret has a key. `None` if the cluster is routed.
+/// Returns the overlay's settings for a new node, as the other nodes advertise them. `None` if the cluster is routed.
 ///
 /// # Errors
 /// If no node has advertised its mode yet.
 pub fn of_cluster(settings: &Settings, nodes: &Nodes) -> anyhow::Result<Option<OverlaySettings>> {
     let mut advertised = nodes.values().filter_map(|node| node.advertisement.as_ref());
-    if settings.mode.is_none() && advertised.clone().any(|one| one.mode != Mode::Overlay) {
+    if settings.mode.is_none() && advertised.clone().any(|advertisement| advertisement.mode != Mode::Overlay) {
         return Ok(None);
     }
-    settings.overlay(advertised.find_map(|one| one.overlay.clone())).map(Some).context(
+    settings.overlay(advertised.find_map(|advertisement| advertisement.overlay.clone())).map(Some).context(
         "this cluster has the overlay of 0.2.0, whose settings no node has advertised yet; if no node has it any more, \
          set MODE to vxlan",
     )

@@ -8,10 +8,10 @@ use model::interface::first_address;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Value, json};
 
-/// The configuration of a node that has these `spec.podCIDRs`.
+/// Returns the CNI configuration for a node that has these `spec.podCIDRs`.
 ///
 /// # Errors
-/// If it has none, or one that is not in the subnets of the settings.
+/// If the node has no `podCIDR`, or a `podCIDR` outside of the overlay's subnets.
 pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]) -> anyhow::Result<Value> {
     ensure!(
         !pod_cidrs.is_empty(),
@@ -61,7 +61,7 @@ fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Res
     Ok(json!({"subnet": subnet, "rangeStart": first, "rangeEnd": last}))
 }
 
-/// Whether the links, addresses and pods of an `old` configuration fit to a `new` one.
+/// Whether the links and pods of the `old` configuration can stay when the `new` configuration replaces it.
 #[must_use]
 pub fn is_compatible(old: &Value, new: &Value) -> bool {
     ["ipam", "mtu", "encrypted"].into_iter().all(|key| old["plugins"][0][key] == new["plugins"][0][key])

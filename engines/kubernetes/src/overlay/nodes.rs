@@ -7,7 +7,7 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// How many of the first nodes, and how many of those after this one, are its seeds.
+/// A node's seeds are this many nodes from the start of the list, and this many nodes after its own name.
 const SEEDS: usize = 3;
 
 /// The text of `overlay-agent.toml` for the node `name`. Its first line has the address.
@@ -19,12 +19,16 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     let address = *address.with_context(|| format!("node {name} has no InternalIP and no ExternalIP"))?;
 
     // Strings and lists of JSON are valid in TOML.
-    let (seeds, name, key) = (json!(seeds(nodes, name, address)), json!(name), json!(key.trim()));
+    let seeds = json!(seeds(nodes, name, address));
+    let name = json!(name);
+    let key = json!(key.trim());
     Ok(format!("address = \"{address}\"\nname = {name}\nseeds = {seeds}\nkey = {key}\nmetrics = \"{metrics}\"\n"))
 }
 
-/// The addresses from which a node learns all others. The first nodes are seeds of all, so a new node is known at once.
-/// Those that follow it in a ring keep the cluster together if the first ones are down.
+/// Returns the addresses of the agents that the node `name` contacts first.
+///
+/// Every node contacts the first nodes of the list, so a new node is known at once. Every node also contacts its
+/// successors in the list, which keeps the cluster together while the first nodes are down.
 fn seeds(nodes: &Nodes, name: &str, own: IpAddr) -> Vec<IpAddr> {
     let address_of = |node: &Node| node.addresses.iter().copied().find(|address| address.is_ipv4() == own.is_ipv4());
     let all = nodes.values().filter_map(address_of);

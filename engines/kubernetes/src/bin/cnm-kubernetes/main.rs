@@ -46,7 +46,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // The two containers in the manifest of 0.2.0.
+        // COMPAT(0.2.0): its manifest has two containers, which run these two commands.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;
@@ -56,7 +56,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
     }
 }
 
-/// Runs until SIGTERM. The network stays, because each upgrade ends the pod.
+/// Runs the daemon until SIGTERM. It leaves the network in place, because every upgrade restarts cnm's pod.
 async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     prepare()?;
@@ -74,10 +74,11 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
 fn prepare() -> anyhow::Result<()> {
     files::report(Some("the node has no pod network yet"))?;
     make_network_sysctls_writable().context("make /proc/sys/net writable")?;
-    // kubelet creates them for all users, who could then block the plugins.
-    let restrict =
-        |lock| fs::set_permissions(lock, Permissions::from_mode(0o600)).with_context(|| format!("restrict {lock}"));
-    LOCKS.into_iter().try_for_each(restrict)
+    // kubelet creates the lock files readable by all users, who could then lock them and block the plugins.
+    for lock in LOCKS {
+        fs::set_permissions(lock, Permissions::from_mode(0o600)).with_context(|| format!("restrict {lock}"))?;
+    }
+    Ok(())
 }
 
 /// Lets the plugins write the sysctls of links. The runtime mounts all of `/proc/sys` read-only; the rest stays so.

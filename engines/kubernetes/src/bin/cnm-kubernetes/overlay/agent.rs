@@ -17,7 +17,7 @@ use crate::api;
 
 const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT, "--socket", OVERLAY_AGENT_POD_SOCKET];
 
-/// Runs until SIGTERM. The entries in the kernel stay, so the pods remain connected.
+/// Runs the agent until SIGTERM. The entries in the kernel stay, so the pods remain connected.
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     drop_capabilities().context("drop capabilities")?;
@@ -46,19 +46,21 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `overlay-agent` receives packets, so it must not be able to enter namespaces.
+/// Keeps only `NET_ADMIN` and `NET_RAW`: `overlay-agent` parses packets, so it must not be able to enter namespaces.
 fn drop_capabilities() -> anyhow::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
     let mut kept = caps::read(None, CapSet::Permitted)?;
     kept.retain(|capability| matches!(capability, Capability::CAP_NET_ADMIN | Capability::CAP_NET_RAW));
-    [CapSet::Effective, CapSet::Permitted].into_iter().try_for_each(|set| Ok(caps::set(None, set, &kept)?))
+    caps::set(None, CapSet::Effective, &kept)?;
+    caps::set(None, CapSet::Permitted, &kept)?;
+    Ok(())
 }
 
 /// Writes the configurations, and starts, reloads or stops the agent.
 async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) -> anyhow::Result<()> {
     let Objects { nodes: Some(nodes), key: Some(key) } = objects else { return Ok(()) };
     let Some(node) = nodes.get(&settings.node) else {
-        // The other nodes forget this one only if its agent does not run.
+        // The other nodes forget a deleted node only after its agent has stopped.
         agent.stop().await;
         files::remove(files::AGENT)?;
         bail!("node {} is deleted, so overlay-agent is stopped", settings.node);
@@ -69,17 +71,17 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     let new = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
     let old = files::read(files::AGENT).unwrap_or_default();
     if old != new {
-        // An agent that ends at its start would end the container before it reads the corrected Secret.
+        // Check the key first: an invalid key would end the agent and this container, which follows the Secret.
         files::write(files::UNCHECKED_AGENT, &new, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT]).await;
-        checked.context("the key in the Secret is not used")?;
+        checked.context("the key in the Secret is not used, because it is invalid")?;
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT, &new, Access::Private)?;
     }
     files::write(files::NETWORK, &format!("{network:#}\n"), Access::Private)?;
 
     if old.lines().next() != new.lines().next() {
-        // A reload does not change the address.
+        // The first line is the node's address, which the agent reads only at its start.
         agent.stop().await;
     } else if old != new {
         agent.reload().await;

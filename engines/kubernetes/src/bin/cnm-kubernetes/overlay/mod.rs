@@ -26,14 +26,20 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long the API may need to list all nodes. The daemon must report to its liveness probe in time.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The settings of the overlay, if this node belongs to one. Only a new node has to ask the API.
+/// Returns the overlay's settings, or `None` if this node's pods are routed. Only a new node has to ask the API.
 pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
+    if !matches!(settings.mode, None | Some(Mode::Overlay)) {
+        return Ok(None);
+    }
     let installed = files::installed();
-    match (settings.mode, installed.as_ref().map(settings_of)) {
-        (None | Some(Mode::Overlay), Some(Some(current))) => return Ok(settings.overlay(Some(current))),
-        (Some(Mode::Overlay), _) if !settings.subnets.is_empty() => return Ok(settings.overlay(None)),
-        (None, None) | (Some(Mode::Overlay), _) => {}
-        _ => return Ok(None),
+    if let Some(current) = installed.as_ref().and_then(settings_of) {
+        return Ok(settings.overlay(Some(current)));
+    }
+    if settings.mode.is_none() && installed.is_some() {
+        return Ok(None);
+    }
+    if settings.mode == Some(Mode::Overlay) && !settings.subnets.is_empty() {
+        return Ok(settings.overlay(None));
     }
 
     let mut failure = LastFailure::default();
@@ -57,7 +63,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     of_cluster(settings, &nodes)
 }
 
-/// Runs both processes until SIGTERM.
+/// Runs the processes `agent` and `network` until SIGTERM.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of 0.2.0 until MODE is set");
     if !settings.unmasqueraded.is_empty() {
@@ -76,14 +82,15 @@ pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: C
     network::run(Some(agent)).await
 }
 
-/// Keeps the annotation of this node, from which new nodes take the settings.
+/// Keeps this node's annotation up to date. New nodes take the overlay's settings from it.
 async fn advertise(client: Client, name: String, advertisement: Advertisement) {
-    let (mut events, mut failure) = (api::watch_nodes(&client, Some(&name)), LastFailure::default());
+    let mut events = api::watch_nodes(&client, Some(&name));
+    let mut failure = LastFailure::default();
     while let Some(event) = events.next().await {
         let node = match event {
             Ok(NodeEvent::All(mut nodes)) => nodes.remove(&name),
             Ok(NodeEvent::One(_, node)) => node,
-            // `agent` logs it.
+            // The process `agent` logs errors of the API.
             Err(_) => None,
         };
         if let Some(node) = node

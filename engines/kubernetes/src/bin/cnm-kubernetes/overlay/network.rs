@@ -13,20 +13,23 @@ use system::file::Access;
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// How often it looks for a new configuration.
+/// How often the loop looks for a new configuration.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until SIGTERM. `agent` is `None` if that runs in another container.
+/// Installs each new configuration until SIGTERM. `agent` is `None` if the agent runs in another container.
 pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     let mut agent = agent.unwrap_or_else(|| Daemon::new(&[]));
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
-    let (mut applied, mut failure) = (None, LastFailure::default());
+    let mut applied = None;
+    let mut failure = LastFailure::default();
     loop {
         let wanted = files::read(files::NETWORK);
         // Without the agent, no pod can start.
         let has_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
-        if let Some(text) = wanted.as_ref().filter(|_| has_agent && wanted != applied)
+        if has_agent
+            && wanted != applied
+            && let Some(text) = &wanted
             && failure.report(apply(text).await).is_some()
         {
             log::info(format!("this node has the network {NETWORK}"));

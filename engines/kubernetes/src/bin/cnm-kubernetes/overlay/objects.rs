@@ -25,15 +25,18 @@ const SECRET: &str = "cnm";
 const KEY: &str = "key";
 /// The pause after the key could not be written.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const HTTP_FORBIDDEN: u16 = 403;
+const HTTP_NOT_FOUND: u16 = 404;
+const HTTP_CONFLICT: u16 = 409;
 
-/// What the API has said. `None`: it has not answered yet.
+/// The cluster's nodes and key. A field is `None` until the API has delivered it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Objects {
     pub(crate) nodes: Option<Nodes>,
     pub(crate) key: Option<String>,
 }
 
-/// Starts the watches.
+/// Starts the watches of the nodes and of the Secret.
 pub(crate) fn follow(client: Client) -> watch::Receiver<Objects> {
     let (sender, receiver) = watch::channel(Objects::default());
     tokio::spawn(follow_nodes(client.clone(), sender.clone()));
@@ -42,8 +45,9 @@ pub(crate) fn follow(client: Client) -> watch::Receiver<Objects> {
 }
 
 async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
-    let (mut events, mut failure) = (api::watch_nodes(&client, None), LastFailure::default());
-    // Most events are changes of other fields.
+    let mut events = api::watch_nodes(&client, None);
+    let mut failure = LastFailure::default();
+    // Keep only the fields that the agent needs, so that the frequent changes of other fields wake nobody.
     let reduce = |Node { addresses, pod_cidrs, .. }| Node { addresses, pod_cidrs, ..Node::default() };
     while let Some(event) = events.next().await {
         let Some(event) = failure.report(event) else { continue };
@@ -66,8 +70,8 @@ pub(crate) async fn has_key(client: &Client) -> anyhow::Result<bool> {
     let parameters = ListParams::default().fields(&format!("metadata.name={SECRET}"));
     match Api::<core::Secret>::default_namespaced(client.clone()).list(&parameters).await {
         Ok(secrets) => Ok(secrets.iter().any(|secret| key_of(secret).is_some())),
-        // A routed cluster does not need the Role.
-        Err(kube::Error::Api(status)) if status.code == 403 => Ok(false),
+        // The operator of a routed cluster may have removed the Role that allows reading the Secret.
+        Err(kube::Error::Api(status)) if status.code == HTTP_FORBIDDEN => Ok(false),
         Err(error) => Err(anyhow::anyhow!("the API does not answer: {error}")),
     }
 }
@@ -97,7 +101,7 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
 
 /// Writes a key into the empty Secret: the `known` one that the agent uses, or a new one.
 ///
-/// The version of the Secret is a condition, so only one node succeeds. All get its key from their watch.
+/// The patch names the Secret's `resourceVersion`, so only one node succeeds. All nodes get that key by their watch.
 async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Option<String>) -> anyhow::Result<()> {
     let key = match known {
         Some(key) => key,
@@ -108,7 +112,7 @@ async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Opti
     match api.patch(SECRET, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => log::info(format!("wrote the key of the cluster to the Secret {SECRET}")),
         // Another node was faster, or the Secret is deleted.
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+        Err(kube::Error::Api(status)) if matches!(status.code, HTTP_NOT_FOUND | HTTP_CONFLICT) => {}
         Err(error) => return Err(error).context("write the key to the Secret"),
     }
     Ok(())

@@ -16,11 +16,11 @@ use tokio::time::{Instant, timeout};
 
 use super::objects::Objects;
 
-/// The pause between two looks while a stale host is left, or may still appear.
+/// The pause between two comparisons of hosts and nodes while a stale host is left, or may still appear.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause otherwise. Each look makes the agent ping all hosts.
+/// The pause between two comparisons while no host is stale. Each comparison makes the agent ping all hosts.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// How long a stale host may appear after a change: a new agent first asks the others for the hosts that are down.
+/// How long a stale host may appear after a change: a new agent first asks its peers for the hosts that are down.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// Compares the agent's hosts with the nodes after each change, and regularly.
@@ -59,7 +59,7 @@ async fn forget(nodes: &Nodes) -> anyhow::Result<bool> {
     Ok(is_done)
 }
 
-/// Sends a request to the agent. It closes the connection after five seconds at most.
+/// Sends a request to the agent. The agent closes the connection after five seconds at most.
 async fn ask(request: &Request) -> anyhow::Result<Value> {
     let mut socket = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).await?;
     socket.write_all(format!("{}\n", json!(request)).as_bytes()).await?;
