@@ -1,4 +1,4 @@
-//! Parses `CNI_ARGS` (`K=V;K2=V2`). The error texts are those of libcni's `types.LoadArgs`.
+//! Parses `CNI_ARGS` (`K=V;K2=V2`). The error texts are the same as in libcni's `types.LoadArgs`.
 
 use crate::quote::{quote, quote_list};
 use crate::{Code, Error};
@@ -46,13 +46,13 @@ impl CniArgs {
         Err(invalid_args(format!("unknown args {}", quote_list(unknown.iter().map(String::as_str)))))
     }
 
-    /// The value of `key`, which is case-sensitive. If the key is given twice, the last one.
+    /// Returns the value of `key`, which is case-sensitive. If the key is given twice, the last value wins.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
         self.pairs.iter().rev().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
-    /// All key-value pairs, in the order given.
+    /// Returns all key-value pairs, in the order given.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }

@@ -9,8 +9,8 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The validated `CNI_*` variables of one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Environment {
-    /// `CNI_COMMAND`, or its text if it is unknown. That is not reported yet: the reference plugins report errors of
-    /// the configuration first.
+    /// The parsed `CNI_COMMAND`, or `Err` with the name of an unknown command. An unknown command is reported later,
+    /// because the reference plugins report errors in the configuration first.
     pub(crate) command: Result<Command, String>,
     pub(crate) container_id: String,
     pub(crate) netns: Option<String>,
@@ -28,7 +28,7 @@ pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, E
     let text = |name: &str| variable(name).unwrap_or_default();
     let command = Command::from_text(command).ok_or_else(|| command.to_owned());
     let has_container = matches!(command, Ok(Command::Add | Command::Check | Command::Del));
-    // Whether the command requires a variable, in the order in which the error message lists them.
+    // Each variable, and whether the command requires it. The error message lists missing variables in this order.
     let variables = [
         ("CNI_CONTAINERID", has_container),
         ("CNI_NETNS", matches!(command, Ok(Command::Add | Command::Check))),
@@ -48,7 +48,7 @@ pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, E
         let msg = format!("required env variables [{}] missing", missing.join(","));
         return Err(Error::new(Code::InvalidEnvironment, msg));
     }
-    // For GC and STATUS these variables were not validated above, so they must not be used.
+    // GC and STATUS have no container. Its variables were not validated for these commands, so treat them as empty.
     let of_container = |name: &str| if has_container { text(name) } else { String::new() };
     let netns_override = text("CNI_NETNS_OVERRIDE");
     Ok(Environment {

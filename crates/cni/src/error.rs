@@ -35,7 +35,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// The number in the JSON of the error.
+    /// Returns the numeric `code` of the JSON error object.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
@@ -83,7 +83,7 @@ pub struct Error {
     pub code: Code,
     /// What is wrong, in one sentence that names the object, or the JSON path and the value.
     pub msg: String,
-    /// How to fix it, or a second failure. May be empty.
+    /// How to fix the problem, or a second failure. May be empty.
     pub details: String,
 }
 

@@ -1,4 +1,4 @@
-//! The CNI error object in JSON: prints our errors, and parses those of other plugins.
+//! The CNI error object in JSON: prints cnm's errors, and parses the errors of other plugins.
 
 use std::fmt::Display;
 
@@ -25,8 +25,8 @@ impl Error {
         Json::Object(members).pretty()
     }
 
-    /// Parses the error that another plugin printed on stdout. `ended` tells how its process ended, for example `exit
-    /// status 1` or `signal: killed`.
+    /// Parses the error that another plugin printed on stdout. `ended` describes how its process ended, for example
+    /// `exit status 1` or `signal: killed`.
     ///
     /// If stdout does not contain an error with a message, the result has the text of libcni and its code, 0.
     #[must_use]

@@ -8,7 +8,7 @@ use crate::{AddResult, Code, Error, Version};
 /// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
 ///
 /// The CNI specification does not have this command, so other plugins return an error. The variables and the
-/// configuration are those of CHECK.
+/// configuration are the same as for CHECK.
 pub const REPAIR: &str = "REPAIR";
 
 /// A command of the CNI specification: the value of `CNI_COMMAND`.
@@ -38,7 +38,7 @@ impl Command {
         Self::ALL.iter().copied().find(|command| command.as_str() == text)
     }
 
-    /// The value of `CNI_COMMAND`.
+    /// Returns the value of `CNI_COMMAND`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -114,21 +114,20 @@ pub const COMMON_KEYS: &[&str] = &[
 
 /// A CNI plugin of any kind: interface, chained or IPAM.
 pub trait Plugin {
-    /// The plugin's name, which is the `type` in configurations, for example `bridge`.
+    /// Returns the plugin's name, which is the `type` in configurations, for example `bridge`.
     fn name(&self) -> &'static str;
 
-    /// What the plugin does, and its keys. Printed by `--help`.
+    /// Returns what the plugin does, and its keys. Printed by `--help`.
     fn help(&self) -> &'static str;
 
-    /// The keys of its configuration in addition to [`COMMON_KEYS`]. Printed by `--keys`.
+    /// Returns the plugin's configuration keys, without [`COMMON_KEYS`]. `--keys` prints them.
     ///
-    /// For an IPAM plugin, these are the keys of the object `ipam`. If another plugin reads a key of this object, it
-    /// lists it as `ipam.KEY`.
+    /// For an IPAM plugin, these are keys of the `ipam` object. Other plugins list a key of that object as `ipam.KEY`.
     fn keys(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// The CNI versions that the plugin supports.
+    /// Returns the CNI versions that the plugin supports.
     fn versions(&self) -> &'static [Version] {
         Version::ALL
     }
@@ -136,7 +135,7 @@ pub trait Plugin {
     /// ADD: attaches a container to the network.
     ///
     /// # Errors
-    /// If it fails, the plugin has removed everything that it created.
+    /// If ADD fails, the plugin has removed everything that it created.
     fn add(&self, request: &Request) -> Result<AddResult, Error>;
 
     /// DEL: detaches a container from the network. Succeeds if it is not attached.
@@ -156,7 +155,8 @@ pub trait Plugin {
     /// The command is not part of the CNI specification; `cnm repair` uses it.
     ///
     /// # Errors
-    /// What cannot be restored. The default is the error of other plugins, which do not know the command.
+    /// Names what cannot be restored. The default implementation fails with "unknown CNI_COMMAND", like the plugins of
+    /// other projects.
     fn repair(&self, _request: &Request) -> Result<(), Error> {
         Err(Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {REPAIR}")))
     }

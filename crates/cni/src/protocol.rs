@@ -1,7 +1,7 @@
 //! Handles one call of a plugin: reads environment and configuration, calls the plugin, and prints the result or the
 //! error.
 //!
-//! The order of the checks is that of libcni.
+//! The request is validated in the same order as in libcni.
 
 use std::io;
 
@@ -19,28 +19,30 @@ pub const REFERENCE_VERSION: &str = "1.9.1";
 /// The version of cnm's plugins.
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The longest configuration in bytes: 8 MiB. That of a GC with 10,000 valid attachments has 2 MiB. [`respond`] reports
-/// longer ones as errors.
+/// The size limit of a configuration in bytes: 8 MiB. [`respond`] refuses larger input. For comparison, a GC request
+/// with 10,000 valid attachments has 2 MiB.
 pub const MAX_INPUT: usize = 8 << 20;
 
-/// The key with which `cnm status` asks STATUS also for problems that limit the connectivity of containers, but let ADD
-/// succeed, and with which `cnm` asks CHECK for all differences of Nomad's containers. Runtimes do not send it.
+/// Configuration key that asks a plugin to report all problems. `cnm` sends it; runtimes do not.
+///
+/// STATUS then also reports problems that let ADD succeed but limit the connectivity of containers. CHECK of a Nomad
+/// container then reports every difference, not only the essential ones.
 pub const ALL_PROBLEMS: &str = "cnm.dev/all-problems";
 
-/// The key with which `cnm repair --watch` limits CHECK and REPAIR to the host: a container may change its own
-/// interfaces and routes. Runtimes do not send it.
+/// Configuration key that limits CHECK and REPAIR to the host's network namespace. `cnm repair --watch` sends it,
+/// because a container may change its own interfaces and routes. Runtimes do not send it.
 pub const HOST_ONLY: &str = "cnm.dev/host-only";
 
-/// The key with which `cnm` keeps CHECK, STATUS and GC from calling the IPAM plugin of another project. Runtimes do not
-/// send it.
+/// Configuration key that makes CHECK, STATUS and GC skip a third-party IPAM plugin. `cnm` sends it; runtimes do not.
 pub const OWN_IPAM_ONLY: &str = "cnm.dev/own-ipam-only";
 
-/// The key with which `cnm connect` and the drivers of podman and Docker let ADD of `portmap` refuse a port that cannot
-/// be published now. Runtimes do not send it, and rely on the reference plugin, which accepts such ports.
+/// Configuration key that makes `portmap`'s ADD fail if a port cannot be published now. `cnm connect` and cnm's podman
+/// and Docker drivers send it. Runtimes do not: they expect such ports to be accepted, as by the reference plugin.
 pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 
-/// The key with which the drivers of podman and Docker keep `host-local` from continuing behind a requested address.
-/// Runtimes do not send it.
+/// Configuration key that keeps a static IP from moving `host-local`'s search position. Without the key, the search for
+/// the next free address continues after the requested address. cnm's podman and Docker drivers send it; runtimes do
+/// not.
 pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
 /// What the plugin's process prints, and its exit status.
@@ -55,13 +57,13 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// A reply for a successful call. `stdout` may be empty.
+    /// Returns a reply for a successful call. `stdout` may be empty.
     #[must_use]
     pub fn success(stdout: String) -> Self {
         Self { stdout, stderr: String::new(), exit: 0 }
     }
 
-    /// A reply that reports `error`. `version` is the `cniVersion` of the configuration, if it is known.
+    /// Returns a reply that reports `error`. `version` is the `cniVersion` of the configuration, if it is known.
     #[must_use]
     pub fn failure(error: &Error, version: Option<Version>) -> Self {
         Self { stdout: error.print(version), stderr: String::new(), exit: 1 }
@@ -88,7 +90,7 @@ pub fn respond(
     }
 }
 
-/// The text that the plugin prints if `CNI_COMMAND` is not set: its name, its version and the CNI versions.
+/// Returns the text that the plugin prints if `CNI_COMMAND` is not set: its name, its version and the CNI versions.
 ///
 /// nerdctl searches for the line that starts with `CNI firewall plugin ` and parses the rest of it as a semantic
 /// version.
@@ -122,7 +124,7 @@ fn handle(
     Ok(outcome.map_or_else(|error| Reply::failure(&error, Some(request.version)), Reply::success))
 }
 
-/// The reply to VERSION, on one line. Its `cniVersion` is the newest version that the plugin supports.
+/// Returns the reply to VERSION, on one line. Its `cniVersion` is the newest version that the plugin supports.
 fn print_versions(supported: &[Version]) -> String {
     let newest = supported.last().copied().unwrap_or(Version::NEWEST);
     let list = supported.iter().map(|version| Json::from(version.as_str())).collect();

@@ -8,7 +8,7 @@ use crate::protocol::{ALL_PROBLEMS, HOST_ONLY, OWN_IPAM_ONLY};
 use crate::{AddResult, Attachment, CniArgs, Code, Command, Dns, Error, Request};
 
 impl Request {
-    /// The configuration as a [`Node`], to read its keys.
+    /// Returns the configuration as a [`Node`], to read its keys.
     #[must_use]
     pub fn conf(&self) -> Node<'_> {
         Node::root(&self.conf)
@@ -37,7 +37,7 @@ impl Request {
         CniArgs::parse(&self.args, known)
     }
 
-    /// `prevResult`, the result of the previous plugin in the list, or `None` if it is missing.
+    /// Returns `prevResult`, the result of the previous plugin in the list, or `None` if it is missing.
     ///
     /// # Errors
     /// Code 6 or 7 if it is not a valid result.
@@ -45,7 +45,7 @@ impl Request {
         self.conf().object("prevResult")?.map(|node| AddResult::parse(&node, self.version)).transpose()
     }
 
-    /// `runtimeConfig`, the capability arguments of the container runtime, or `None` if it is missing.
+    /// Returns `runtimeConfig`, the capability arguments of the container runtime, or `None` if it is missing.
     ///
     /// # Errors
     /// Code 6 if it is not an object.
@@ -53,7 +53,7 @@ impl Request {
         self.conf().object("runtimeConfig")
     }
 
-    /// `args.cni`, or `None` if it is missing.
+    /// Returns the configuration's object `args.cni`, or `None` if it is missing.
     ///
     /// # Errors
     /// Code 6 if `args` or `args.cni` is not an object.
@@ -61,7 +61,7 @@ impl Request {
         self.conf().object("args")?.map_or(Ok(None), |args| args.object("cni"))
     }
 
-    /// `ipam`, or `None` if it is missing. An empty object is not missing.
+    /// Returns the configuration's object `ipam`, or `None` if it is missing. An empty object is `Some`.
     ///
     /// # Errors
     /// Code 6 if it is not an object.
@@ -69,8 +69,8 @@ impl Request {
         self.conf().object("ipam")
     }
 
-    /// `ipam.type`, the name of the IPAM plugin. `None` if it is missing or empty: containers of the network get no IP
-    /// address.
+    /// Returns `ipam.type`, the name of the IPAM plugin. `None` if the key is missing or empty: then containers get no
+    /// IP address.
     ///
     /// # Errors
     /// Code 6 if `ipam` is not an object or `type` is not a string.
@@ -78,11 +78,11 @@ impl Request {
         self.ipam()?.map_or(Ok(None), |ipam| ipam.text("type"))
     }
 
-    /// The IP addresses that the runtime or the user requests: `IP` in `CNI_ARGS`, `args.cni.ips` and
+    /// Returns the IP addresses that the runtime or the user requests: `IP` in `CNI_ARGS`, `args.cni.ips` and
     /// `runtimeConfig.ips`.
     ///
     /// # Errors
-    /// Code 4, 6 or 7 if one of them is no IP address.
+    /// Code 4, 6 or 7 if a requested value is not an IP address.
     pub fn requested_addresses(&self) -> Result<Vec<IpAddr>, Error> {
         let mut addresses = Vec::new();
         let arguments = self.cni_args(&["IP"])?;
@@ -102,7 +102,7 @@ impl Request {
         Ok(addresses)
     }
 
-    /// `dns` of the configuration. Nothing is set if it is missing.
+    /// Returns the configuration's `dns` settings, which are empty if the key is missing.
     ///
     /// # Errors
     /// Code 6 if a value has the wrong type.
@@ -110,8 +110,8 @@ impl Request {
         Dns::parse(&self.conf())
     }
 
-    /// `dns` of the configuration, if it replaces the DNS settings of the IPAM plugin: `None` if it sets nothing. An
-    /// empty list is a setting, as in the reference plugins.
+    /// Returns the configuration's `dns` settings, which replace the IPAM plugin's settings, or `None` if `dns` sets
+    /// nothing. An explicit empty list counts as set, as in the reference plugins.
     ///
     /// # Errors
     /// Code 6 if a value has the wrong type.
@@ -125,25 +125,26 @@ impl Request {
         Ok(is_set.then_some(dns))
     }
 
-    /// Whether STATUS reports also what limits the connectivity of containers ([`ALL_PROBLEMS`]).
+    /// Returns whether the caller also wants to know about problems that only limit the connectivity of containers
+    /// ([`ALL_PROBLEMS`]).
     #[must_use]
     pub fn asks_for_all_problems(&self) -> bool {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()
     }
 
-    /// Whether CHECK and REPAIR ignore the inside of the sandbox ([`HOST_ONLY`]).
+    /// Returns whether CHECK and REPAIR ignore the inside of the sandbox ([`HOST_ONLY`]).
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
     }
 
-    /// Whether the IPAM plugin is called only if it is one of cnm ([`OWN_IPAM_ONLY`]).
+    /// Returns whether a third-party IPAM plugin must be skipped ([`OWN_IPAM_ONLY`]).
     #[must_use]
     pub fn is_own_ipam_only(&self) -> bool {
         self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()
     }
 
-    /// The attachments that GC must keep. The list is empty if the key is missing.
+    /// Returns the attachments that GC must keep. The list is empty if the key is missing.
     ///
     /// The key is `cni.dev/valid-attachments`. The text of specification 1.1.0 has `cni.dev/attachments`, which is read
     /// if the first one is missing.

@@ -19,7 +19,7 @@ pub struct AddResult {
 }
 
 impl AddResult {
-    /// The interface that has the address `ip`, or `None` if the result does not tell it.
+    /// Returns the interface that has the address `ip`, or `None` if the result names no interface for it.
     #[must_use]
     pub fn interface_of(&self, ip: &Ip) -> Option<&Interface> {
         self.interfaces.get(ip.interface?)
@@ -57,7 +57,7 @@ pub struct Ip {
 /// A route in the container's network namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// Destination.
+    /// Destination subnet of the route.
     pub dst: IpNet,
     /// Next hop. `None` means the first gateway of the same address family. Without such a gateway the destination is
     /// on-link.
@@ -89,14 +89,14 @@ pub struct Dns {
     pub nameservers: Vec<String>,
     /// Local domain for short host names.
     pub domain: String,
-    /// Search list.
+    /// DNS search domains.
     pub search: Vec<String>,
     /// Resolver options.
     pub options: Vec<String>,
 }
 
 impl Dns {
-    /// Whether no setting has a value.
+    /// Returns whether no setting has a value.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nameservers.is_empty() && self.domain.is_empty() && self.search.is_empty() && self.options.is_empty()

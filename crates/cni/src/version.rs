@@ -35,7 +35,7 @@ impl Version {
         Self::ALL.iter().copied().find(|version| version.as_str() == text)
     }
 
-    /// The text of the version in `cniVersion`.
+    /// Returns the text of the version in `cniVersion`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

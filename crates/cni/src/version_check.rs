@@ -34,7 +34,7 @@ pub(crate) fn check_version(command: Command, text: &str, supported: &[Version])
     }
 }
 
-/// The first CNI version that has the command. `None` for commands whose version libcni does not check.
+/// Returns the first CNI version that has the command. `None` for commands whose version libcni does not check.
 fn available_since(command: Command) -> Option<Version> {
     match command {
         Command::Check => Some(Version::V0_4_0),

@@ -1,6 +1,6 @@
 //! Tests of [`respond`]: the replies to valid and invalid calls.
 //!
-//! The expected codes and texts are those of the reference plugins.
+//! The expected codes and texts come from the reference plugins.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,7 +14,7 @@ struct Fake {
     calls: RefCell<Vec<String>>,
     /// Whether the result of ADD has an IP address.
     addresses: bool,
-    /// What every call returns, if it is set.
+    /// If set, every call of the plugin fails with this error.
     error: Option<Error>,
     versions: Option<&'static [Version]>,
 }
@@ -145,7 +145,7 @@ fn errors_are_checked_in_the_order_of_libcni() {
     }
 }
 
-/// `cnm repair` sees by the text that a plugin cannot repair.
+/// `cnm repair` recognizes by the error text that a plugin does not support REPAIR.
 #[test]
 fn repair_is_an_unknown_command_for_plugins_that_do_not_implement_it() {
     let conf = r#"{"name":"n","cniVersion":"1.0.0"}"#;

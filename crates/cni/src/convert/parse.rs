@@ -28,7 +28,8 @@ impl AddResult {
 }
 
 impl Dns {
-    /// Parses `dns` of a result, of a configuration, or of its object `ipam`. Nothing is set if it is missing.
+    /// Parses the key `dns` of `node`, which is a result, a configuration or an `ipam` object. Returns empty settings
+    /// if the key is missing.
     ///
     /// # Errors
     /// Code 6, with the path of the invalid value.

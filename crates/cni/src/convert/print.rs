@@ -1,7 +1,7 @@
 //! Prints results in the format of any CNI version.
 //!
-//! The order of the keys is that of the reference plugins: the order of Go's struct fields up to 0.4.0, alphabetical
-//! from 1.0.0 on.
+//! Keys are printed in the same order as by the reference plugins: the order of Go's struct fields up to 0.4.0,
+//! alphabetical from 1.0.0 on.
 
 use std::net::IpAddr;
 
@@ -109,8 +109,11 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
     object.finish()
 }
 
-/// The specification names `priority`, `table` and the others since 1.1.0. They are printed since 0.3.0, as by the
-/// reference plugins: CHECK and REPAIR get the result back, and would otherwise look for the route in another table.
+/// Converts a route to JSON in the format of `version`.
+///
+/// The specification has `mtu`, `advmss`, `priority`, `table` and `scope` only since 1.1.0. Like the reference plugins,
+/// cnm prints them since 0.3.0: CHECK and REPAIR get the result as `prevResult`, and without these keys would look for
+/// the route in the wrong table.
 fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;

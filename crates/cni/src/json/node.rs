@@ -17,38 +17,38 @@ pub struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// The whole document. Its path is empty.
+    /// Returns the whole document. Its path is empty.
     #[must_use]
     pub fn root(value: &'a Json) -> Self {
         Self { path: String::new(), value }
     }
 
-    /// The whole document, with a name that error messages begin with, for example `result of host-local`.
+    /// Returns the whole document, with a name that error messages begin with, for example `result of host-local`.
     #[must_use]
     pub fn named(path: impl Into<String>, value: &'a Json) -> Self {
         Self { path: path.into(), value }
     }
 
-    /// The path, for example `ipam.ranges[0][1].subnet`. It is empty for the whole document.
+    /// Returns the path, for example `ipam.ranges[0][1].subnet`. It is empty for the whole document.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The value without its path.
+    /// Returns the value without its path.
     #[must_use]
     pub fn value(&self) -> &'a Json {
         self.value
     }
 
-    /// Whether the value is `null`.
+    /// Returns whether the value is `null`.
     #[must_use]
     pub fn is_null(&self) -> bool {
         matches!(self.value, Json::Null)
     }
 
-    /// The value of `key`, or `None` if it is missing or `null`. If the key is given twice, the last value that is not
-    /// `null`.
+    /// Returns the value of `key`, or `None` if the key is missing or `null`. If the key is given twice, the last value
+    /// that is not `null` wins.
     ///
     /// # Errors
     /// Code 6 if this node is not an object.
@@ -56,7 +56,7 @@ impl<'a> Node<'a> {
         Ok(self.member(key)?.map(|value| self.child(key, value)))
     }
 
-    /// The object at `key`, or `None` if it is missing or `null`.
+    /// Returns the object at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not an object.
@@ -68,8 +68,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// All members of this object, for values that Go decodes into a map: letter case matters, and `null` values are
-    /// included. If a key is given twice, the last one.
+    /// Returns all members of this object, like Go when it decodes into a map: keys are case-sensitive, and `null`
+    /// values are included. If a key is given twice, the last value wins.
     ///
     /// # Errors
     /// Code 6 if this node is not an object.
@@ -86,7 +86,7 @@ impl<'a> Node<'a> {
         Ok(entries)
     }
 
-    /// The elements of this list. `null` is an empty list.
+    /// Returns the elements of this list. `null` is an empty list.
     ///
     /// # Errors
     /// Code 6 if this node is not a list.
@@ -102,19 +102,19 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// An error with code 7 for this value: `<path>: <what>, got <value>`.
+    /// Returns an error with code 7 for this value: `<path>: <what>, got <value>`.
     #[must_use]
     pub fn invalid(&self, what: impl Display) -> Error {
         self.error(Code::InvalidConfig, what)
     }
 
-    /// An error with code 7 for a required key that is missing: `<path>.<key>: <what>, got nothing`.
+    /// Returns an error with code 7 for a required key that is missing: `<path>.<key>: <what>, got nothing`.
     #[must_use]
     pub fn missing(&self, key: &str, what: impl Display) -> Error {
         Error::config(format!("{}: {what}, got nothing", self.path_of(key)))
     }
 
-    /// An error with code 7 for `key`, without its value: `<path>.<key>: <what>`.
+    /// Returns an error with code 7 for `key`, without its value: `<path>.<key>: <what>`.
     ///
     /// For messages that already contain the value, or if the value is wrong only in combination with others.
     #[must_use]
@@ -122,7 +122,7 @@ impl<'a> Node<'a> {
         Error::config(format!("{}: {what}", self.path_of(key)))
     }
 
-    /// An error with code 7 for the value of `key`: `<path>.<key>: <what>, got <value>`.
+    /// Returns an error with code 7 for the value of `key`: `<path>.<key>: <what>, got <value>`.
     #[must_use]
     pub fn invalid_value(&self, key: &str, what: impl Display) -> Error {
         match self.get(key) {
@@ -131,12 +131,12 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// An error with code 6 for this value: `<path>: expected <kind>, got <value>`.
+    /// Returns an error with code 6 for this value: `<path>: expected <kind>, got <value>`.
     pub(super) fn mistyped(&self, kind: &str) -> Error {
         self.error(Code::Decoding, format_args!("expected {kind}"))
     }
 
-    /// The value of `key` without its path. Building the path allocates memory, and only errors need it.
+    /// Returns the value of `key` without its path. Building the path allocates memory, and only errors need it.
     pub(super) fn member(&self, key: &str) -> Result<Option<&'a Json>, Error> {
         let matches = |(name, value): &&(String, Json)| !matches!(value, Json::Null) && same_key(name, key);
         Ok(self.members()?.iter().rev().find(matches).map(|(_, value)| value))
@@ -154,7 +154,7 @@ impl<'a> Node<'a> {
         if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
     }
 
-    /// The node for `value`, which is that of `key`.
+    /// Wraps `value`, the member `key` of this object, in a node with the member's path.
     pub(super) fn child(&self, key: &str, value: &'a Json) -> Node<'a> {
         Node { path: self.path_of(key), value }
     }
@@ -165,7 +165,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The value as compact JSON for an error message, cut off after [`MAX_QUOTED`] characters.
+/// Returns the value as compact JSON for an error message, cut off after [`MAX_QUOTED`] characters.
 fn quote_value(value: &Json) -> String {
     let text = value.to_string();
     match text.char_indices().nth(MAX_QUOTED) {

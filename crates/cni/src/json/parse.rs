@@ -29,7 +29,8 @@ impl Json {
     }
 }
 
-/// The error for a mistake that editors do not show: another encoding, or a character that looks like a usual one.
+/// Explains a syntax error that editors do not show: a wrong encoding, or a Unicode character that is invisible or
+/// looks like ASCII. Returns `None` for other errors.
 fn invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
     if text.contains('\0') {
         let msg = "the text is not UTF-8, but probably UTF-16: it has NUL bytes";
@@ -51,7 +52,8 @@ fn invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
     Some(Error::new(Code::Decoding, msg).with_details(advice))
 }
 
-/// The error for what other languages have, and JSON does not.
+/// Explains a syntax error that comes from another language, such as a comment or Python's `True`. Returns `None` for
+/// other errors.
 fn other_language(text: &str, error: &serde_json::Error) -> Option<Error> {
     const MISTAKES: [(&[&str], &str, &str); 4] = [
         (&["//", "/*", "#"], "a comment", "delete it: JSON has no comments"),

@@ -13,7 +13,7 @@ impl Json {
     pub fn pretty(&self) -> String {
         let mut bytes = Vec::with_capacity(512);
         let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, PrettyFormatter::with_indent(b"    "));
-        // This cannot fail: all keys are strings, the target is memory, and serde_json writes UTF-8 only.
+        // Serializing cannot fail: all keys are strings, the target is memory, and serde_json writes UTF-8 only.
         match self.serialize(&mut serializer) {
             Ok(()) => String::from_utf8(bytes).unwrap_or_default(),
             Err(_) => String::new(),

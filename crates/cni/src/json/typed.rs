@@ -19,7 +19,7 @@ const TEXT: &str = "a string";
 
 /// Methods that read a member of an object.
 impl<'a> Node<'a> {
-    /// The string at `key`, or `None` if it is missing or `null`. An empty string is `Some("")`.
+    /// Returns the string at `key`, or `None` if it is missing or `null`. An empty string is `Some("")`.
     ///
     /// # Errors
     /// Code 6 if the value is not a string.
@@ -31,7 +31,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The string at `key`, or `None` if it is missing, `null` or empty.
+    /// Returns the string at `key`, or `None` if it is missing, `null` or empty.
     ///
     /// # Errors
     /// Code 6 if the value is not a string.
@@ -39,7 +39,7 @@ impl<'a> Node<'a> {
         Ok(self.string(key)?.filter(|text| !text.is_empty()))
     }
 
-    /// The boolean at `key`, or `false` if it is missing or `null`.
+    /// Returns the boolean at `key`, or `false` if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not a boolean. The string `"true"` is not a boolean.
@@ -47,7 +47,7 @@ impl<'a> Node<'a> {
         Ok(self.optional_flag(key)?.unwrap_or(false))
     }
 
-    /// The boolean at `key`, or `None` if it is missing or `null`.
+    /// Returns the boolean at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not a boolean.
@@ -59,7 +59,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The integer at `key`, or `None` if it is missing or `null`.
+    /// Returns the integer at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not an integer of 64 bits. `1500.0` is not an integer.
@@ -71,7 +71,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The integer at `key`, which must be in `range`, or `None` if it is missing or `null`.
+    /// Returns the integer at `key`, which must be in `range`, or `None` if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not an integer, code 7 if it is out of range: `mtu: expected a whole number from 68 to
@@ -90,7 +90,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The elements of the list at `key`. The list is empty if it is missing or `null`.
+    /// Returns the elements of the list at `key`. The list is empty if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not a list.
@@ -98,7 +98,7 @@ impl<'a> Node<'a> {
         self.get(key)?.map_or(Ok(Vec::new()), |node| node.as_list())
     }
 
-    /// The list of strings at `key`. The list is empty if it is missing or `null`.
+    /// Returns the list of strings at `key`. The list is empty if it is missing or `null`.
     ///
     /// # Errors
     /// Code 6 if the value is not a list of strings.
@@ -106,7 +106,7 @@ impl<'a> Node<'a> {
         self.list(key)?.iter().map(Node::as_str).collect()
     }
 
-    /// The IP address at `key`, or `None` if it is missing, `null` or empty.
+    /// Returns the IP address at `key`, or `None` if it is missing, `null` or empty.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is not an IP address.
@@ -115,7 +115,8 @@ impl<'a> Node<'a> {
         parse_ip(text).map(Some).ok_or_else(|| self.invalid_value(key, ADDRESS))
     }
 
-    /// The IP address with prefix length at `key`, or `None` if it is missing, `null` or empty. Keeps the host bits.
+    /// Returns the IP address with prefix length at `key`, or `None` if it is missing, `null` or empty. Keeps the host
+    /// bits.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is not an address with a prefix length.
@@ -124,7 +125,7 @@ impl<'a> Node<'a> {
         parse_cidr(text).map(Some).ok_or_else(|| self.invalid_value(key, CIDR))
     }
 
-    /// The IP address with prefix length at `key`, which is required. Keeps the host bits.
+    /// Returns the IP address with prefix length at `key`, which is required. Keeps the host bits.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is missing or not an address with a prefix length.
@@ -132,7 +133,7 @@ impl<'a> Node<'a> {
         self.cidr(key)?.ok_or_else(|| self.missing(key, CIDR))
     }
 
-    /// The string at `key`, which is required.
+    /// Returns the string at `key`, which is required.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is missing, `null` or empty.
@@ -143,7 +144,7 @@ impl<'a> Node<'a> {
 
 /// Methods that read this value itself, for example an element of a list.
 impl<'a> Node<'a> {
-    /// This value as a string. `null` is an empty string, as in Go.
+    /// Returns this value as a string. `null` is an empty string, as in Go.
     ///
     /// # Errors
     /// Code 6 if the value is not a string.
@@ -155,7 +156,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// This value as an IP address.
+    /// Returns this value as an IP address.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is not an IP address.
@@ -163,7 +164,7 @@ impl<'a> Node<'a> {
         parse_ip(self.as_str()?).ok_or_else(|| self.invalid(ADDRESS))
     }
 
-    /// This value as an IP address with a prefix length. Keeps the host bits.
+    /// Returns this value as an IP address with a prefix length. Keeps the host bits.
     ///
     /// # Errors
     /// Code 6 if the value is not a string, code 7 if it is not an address with a prefix length.
