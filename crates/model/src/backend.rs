@@ -10,13 +10,13 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// The backend with this name in a configuration.
+    /// Returns the backend with this name in a configuration.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Nftables, Self::Iptables].into_iter().find(|backend| backend.name() == name)
     }
 
-    /// Its name in configurations.
+    /// Returns the backend's name in configurations.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -23,18 +23,18 @@ pub struct Adjustment {
 pub enum Cleanup {
     /// Firewall rules.
     Firewall(PluginRules),
-    /// Changed settings of the link in the sandbox. The previous ones are saved in a file in this directory, and
-    /// restored. The routes of the sandbox that refuse packets belong to these settings.
+    /// The link settings that `tuning` changed in the sandbox, and its `unreachable` routes. The value is the directory
+    /// of the file from which the original settings are restored.
     Tuning(String),
     /// Limits for the traffic between the sandbox and the host.
     Shaping,
     /// An entry of the DNS server.
     Dns,
-    /// Rules for packets from the addresses of the link in the sandbox.
+    /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
     /// The redirection of ingress addresses in the sandbox.
     IngressTarget,
-    /// The link in the sandbox belongs to the VRF of this name.
+    /// The membership of the container's link in the VRF with this name.
     VrfPort(String),
 }
 
@@ -45,7 +45,7 @@ pub trait Chained: Sized {
     const TYPE: &'static str;
     /// The help text.
     const HELP: &'static str;
-    /// The configuration's keys that the plugin reads. Those in [`cni::COMMON_KEYS`] are not listed.
+    /// The configuration's keys that the plugin reads. [`cni::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
     /// The error of ADD and CHECK if prevResult is missing: the same text as in the reference plugin.
     const UNCHAINED: &'static str;
@@ -63,10 +63,10 @@ pub trait Chained: Sized {
     /// When `previous` lacks something that the plugin needs, with the JSON path.
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
 
-    /// What DEL and GC remove: the kinds of objects that the plugin may have created for `owner`.
+    /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for `owner`.
     fn cleanups(&self, owner: &Owner) -> Vec<Cleanup>;
 
-    /// What ADD needs from the host. STATUS checks it.
+    /// Returns what ADD needs from the host. STATUS checks it.
     fn needs(&self) -> Vec<Need> {
         Vec::new()
     }

@@ -1,37 +1,40 @@
-//! Changes of objects that exist in the kernel, and the creation of small ones.
+//! Single netlink operations: changes to existing links, and adding or deleting addresses, routes, rules and table
+//! entries.
 
 use std::fmt;
 
 use crate::{FdbEntry, LinkName, Mac, Neighbour, PortFlags, RoutingRule, SourceRule, VlanRange};
 
-/// One change. [`Kernel::apply`](crate::Kernel::apply) sends several together.
+/// One change to the kernel's network configuration. [`Kernel::apply`](crate::Kernel::apply) sends several in one
+/// batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// `IFF_UP`: brings a link up or down.
     Up(LinkName, bool),
-    /// `IFF_PROMISC`.
+    /// Switches a link's promiscuous mode on or off (`IFF_PROMISC`).
     Promisc(LinkName, bool),
     /// Sets [`Link::nf_call_iptables`](crate::Link::nf_call_iptables) of a bridge.
     NfCallIptables(LinkName),
-    /// `IFF_ALLMULTI`.
+    /// Switches a link's all-multicast mode on or off (`IFF_ALLMULTI`).
     AllMulticast(LinkName, bool),
-    /// `IFLA_TXQLEN`, packets.
+    /// Sets the length of a link's transmit queue, in packets (`IFLA_TXQLEN`).
     QueueLength(LinkName, u32),
-    /// `IFLA_ADDRESS`. The kernel then announces the link's IP addresses to the neighbours, even if the MAC address is
-    /// the same as before: by gratuitous ARP if `arp_notify` is set, by unsolicited neighbour advertisements if
-    /// `ndisc_notify` is.
+    /// Sets a link's MAC address (`IFLA_ADDRESS`). The kernel then announces the link's IP addresses to the neighbours,
+    /// even if the MAC address is the same as before: by gratuitous ARP if `arp_notify` is set, by unsolicited
+    /// neighbour advertisements if `ndisc_notify` is.
     Mac(LinkName, Mac),
-    /// `IFLA_MTU`, bytes.
+    /// Sets a link's MTU, in bytes (`IFLA_MTU`).
     Mtu(LinkName, u32),
-    /// `IFLA_IFALIAS`.
+    /// Sets a link's alias (`IFLA_IFALIAS`).
     Alias(LinkName, String),
     /// The sysctl `arp_notify` of a link, set by `IPV4_DEVCONF_ARP_NOTIFY` in `IFLA_AF_SPEC`.
     ArpNotify(LinkName, bool),
-    /// `IFLA_IFNAME`. The link must be down.
+    /// Renames a link (`IFLA_IFNAME`). The link must be down.
     Rename(LinkName, String),
-    /// `IFLA_GROUP`.
+    /// Moves a link into a link group (`IFLA_GROUP`).
     Group(LinkName, u32),
-    /// `IFLA_MASTER`: makes a link a port of the bridge or VRF with this index, or of none if it is 0.
+    /// Makes a link a port of the bridge or VRF with this index (`IFLA_MASTER`). Index 0 detaches the link from its
+    /// master.
     Master(LinkName, u32),
     /// Sets the flags of a bridge port.
     Port(LinkName, PortFlags),
@@ -48,8 +51,8 @@ pub enum Change {
     /// Adds a route. If an identical one exists, the error is `EEXIST`. A route to the same destination by another
     /// gateway is no conflict.
     AddRoute(crate::Route),
-    /// Sets a static entry of a forwarding table. It replaces another entry for the same MAC address. An entry that
-    /// floods to a host replaces nothing.
+    /// Sets a static FDB entry, replacing any entry for the same MAC address. A flood entry (all-zero MAC address) is
+    /// appended instead.
     SetFdb(LinkName, FdbEntry),
     /// Deletes an entry of a forwarding table.
     DeleteFdb(LinkName, FdbEntry),
@@ -78,7 +81,7 @@ pub enum Change {
     DeleteInOtherNetns(i32, u32),
 }
 
-/// Verb and object, as in error messages: `create address 10.1.2.3/24 on eth0`.
+/// Prints the change for error messages: `create address 10.1.2.3/24 on eth0`.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let switch = |on: &bool| if *on { "on" } else { "off" };

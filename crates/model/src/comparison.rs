@@ -2,8 +2,8 @@
 
 use crate::{Link, LinkKind, LinkSpec};
 
-/// Compares the link `have` with the description `want`. Settings that the description leaves to the kernel are not
-/// compared, nor those that the kernel or later plugins may change, like the MTU of a bridge.
+/// Compares the existing link `have` with the description `want`. Ignores settings that the description leaves to the
+/// kernel, and settings that the kernel or later plugins may change, like the MTU of a bridge.
 ///
 /// `attached_to` is the index of the link that [`LinkSpec::attached_to`] names, 0 if it is not known.
 ///
@@ -13,7 +13,8 @@ pub fn compare_link(have: &Link, want: &LinkSpec, attached_to: u32) -> Result<()
     if let Some(difference) = want.kind.difference(&want.name, &have.kind) {
         return Err(difference);
     }
-    // Only of VXLAN devices: the kernel changes the MTU of a bridge, and a container may change that of its own link.
+    // Compare the MTU only for VXLAN devices: the kernel adjusts a bridge's MTU, and a container may change the MTU of
+    // its own link.
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&want.kind, want.mtu)
         && have.mtu != mtu
     {

@@ -7,10 +7,10 @@ use cni::{Command, Error, Request};
 
 use crate::{Backend, Context, Mac, Route};
 
-/// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), bytes.
+/// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
 const MTU: RangeInclusive<u32> = 68..=65535;
 
-/// A place of a request that can name a MAC address.
+/// A place in a request where the container's MAC address can be specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacSource {
     /// The key `mac` of the configuration.
@@ -23,25 +23,23 @@ pub enum MacSource {
     RuntimeConfig,
 }
 
-/// Whether a command deletes objects (or only prints the version). It must also work if the configuration has become
+/// Returns whether the command is DEL, GC or VERSION. These commands must work even if the configuration has become
 /// invalid.
 #[must_use]
 pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
 }
 
-/// Returns a value of the configuration, or `None` if it is invalid and the command is `deleting` ([`is_deleting`]).
-///
-/// # Errors
-/// The error of `value`, unless the command is `deleting`.
+/// Passes a parsed configuration value through, but turns an error into `None` if `deleting` is true ([`is_deleting`]).
+/// So an invalid key does not block DEL and GC.
 pub fn ignore_invalid_if<T>(deleting: bool, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     if deleting { Ok(value.unwrap_or_default()) } else { value }
 }
 
-/// The key `mtu`, bytes. `None` if it is absent or 0: then the kernel chooses the MTU.
+/// Parses the key `mtu`, in bytes. Returns `None` if the key is absent or 0: then the kernel chooses the MTU.
 ///
 /// # Errors
-/// Code 6 if it is no whole number, code 7 if no link can have this MTU.
+/// Code 6 if the value is not an integer, code 7 if no link can have this MTU.
 pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
     match conf.integer("mtu")? {
         None | Some(0) => Ok(None),
@@ -52,8 +50,8 @@ pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
     }
 }
 
-/// The firewall backend for masquerading: the key `ipMasqBackend`, or the one that the host prefers. `None` unless
-/// masquerading is `wanted`.
+/// Returns the firewall backend for masquerading: the key `ipMasqBackend`, or the one that the host prefers. `None`
+/// unless masquerading is `wanted`.
 ///
 /// # Errors
 /// Code 7 for an unknown backend, also if masquerading is not `wanted`.
@@ -67,10 +65,10 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
     Ok(backend.filter(|_| wanted))
 }
 
-/// The link name in the key `key`. `None` if it is absent or empty.
+/// Returns the link name in the key `key`. `None` if it is absent or empty.
 ///
 /// # Errors
-/// Code 6 if it is no string, code 7 if no link can have this name.
+/// Code 6 if the value is not a string, code 7 if no link can have this name.
 pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     let Some(name) = conf.text(key)? else { return Ok(None) };
     if name.len() > 15
@@ -89,10 +87,11 @@ pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Erro
 /// The length limit of a link's alternative names (`ALTIFNAMSIZ`), in bytes.
 pub const MAX_ALTERNATIVE_NAME: usize = 127;
 
-/// Like [`link_name`], for a link that is only looked up. That also works by a long alternative name.
+/// Parses the name of an existing link. Unlike [`link_name`], also accepts an alternative name (`altname`) of more than
+/// 15 bytes.
 ///
 /// # Errors
-/// Those of [`link_name`].
+/// The same as for [`link_name`].
 pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     match conf.text(key)? {
         Some(name) if (16..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) => {
@@ -102,13 +101,14 @@ pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, 
     }
 }
 
-/// The keys of `CNI_ARGS` with the container's name: those of podman and Kubernetes, of nerdctl, and of Nomad.
+/// The keys of `CNI_ARGS` that hold the container's name. podman and Kubernetes send the first key, nerdctl the second,
+/// and Nomad the third.
 pub const NAME_KEYS: [&str; 3] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME", "NOMAD_GROUP_NAME"];
-/// How many characters of an allocation's id Nomad shows.
+/// The length of a short allocation id, as Nomad prints it.
 pub const NOMAD_SHORT_ID: usize = 8;
 
-/// The container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the host name, and Nomad
-/// the task group.
+/// Returns the container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the host name, and
+/// Nomad the task group.
 ///
 /// # Errors
 /// Code 4 for unknown `CNI_ARGS`.
@@ -118,28 +118,30 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))
 }
 
-/// Whether a default route may take the traffic from the networks that the container has already, as it does with the
-/// reference plugins: in a pod of Kubernetes, or if `ipam.routes` names its gateway.
+/// Returns whether the default route `route` may take precedence over a default route that the container has from
+/// another network, as with the reference plugins. It may in a Kubernetes pod, or if `ipam.routes` explicitly names the
+/// route's gateway.
 ///
-/// The result of the IPAM plugin cannot decide that: `dhcp` and `isDefaultGateway` name a gateway in every route.
+/// This reads the configuration and not the IPAM result, because `dhcp` and `isDefaultGateway` name a gateway in every
+/// route.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
-    // podman and `cnm connect` pass `K8S_POD_NAME`, too.
+    // Recognize a pod by `K8S_POD_UID`, because podman and `cnm connect` also pass `K8S_POD_NAME`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_UID"]).unwrap_or_default();
     if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) {
         return true;
     }
 
-    // The IPAM plugin has accepted these keys, or gives them another meaning.
+    // Ignore parse errors: the IPAM plugin has already accepted `ipam.routes`, and may use another format for it.
     let entries = request.ipam().ok().flatten().and_then(|ipam| ipam.list("routes").ok()).unwrap_or_default();
     let mut configured = entries.iter().filter_map(|entry| cni::Route::parse(entry).ok());
     route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
 }
 
-/// The MAC address that the request asks for. If several `sources` name one, the last in the list is taken.
+/// Returns the MAC address that the request asks for. If several `sources` name one, the last in the list is taken.
 ///
 /// # Errors
-/// Code 4 for unknown `CNI_ARGS`, code 6 if the address is no string, code 7 if no interface can have it.
+/// Code 4 for unknown `CNI_ARGS`, code 6 if the address is not a string, code 7 if no interface can have it.
 pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac>, Error> {
     let arguments = request.cni_args(&["MAC"])?;
     let (conf, cni, runtime) = (request.conf(), request.args_cni()?, request.runtime_config()?);

@@ -1,38 +1,40 @@
-//! Names of containers, and the trait of a DNS server that knows them. `dns::HostDns` is the real one.
+//! Container DNS: the entry of a container, and the trait [`DnsServer`], which `dns::HostDns` implements.
 
 use std::net::IpAddr;
 
 use crate::{KernelError, Owner};
 
-/// The longest domain name, bytes (RFC 1035).
+/// The longest domain name, in bytes (RFC 1035).
 const LONGEST_NAME: usize = 253;
-/// The longest part of a domain name between two dots, bytes.
+/// The longest part of a domain name between two dots, in bytes.
 const LONGEST_LABEL: usize = 63;
 
 /// What the DNS server of a network knows about one of its containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsEntry {
-    /// The attachment.
+    /// The attachment that this entry belongs to.
     pub owner: Owner,
-    /// The names, in lower case. [`is_domain_name`] accepts each of them.
+    /// The container's DNS names, in lower case. [`is_domain_name`] accepts each of them.
     pub names: Vec<String>,
-    /// The domain of the network. Names in it that no container has do not exist.
+    /// The network's DNS domain. Queries for unknown names in this domain get NXDOMAIN.
     pub domain: Option<String>,
     /// The container's addresses, to which the names are resolved.
     pub addresses: Vec<IpAddr>,
-    /// The addresses of the host in the network. Containers can ask there, too. None if the host has no address in it.
+    /// The host's addresses in the network, at which the DNS server also listens. Empty if the host has no address in
+    /// the network.
     pub servers: Vec<IpAddr>,
-    /// The DNS servers to which other queries are forwarded, if not to those of the host. `None` if they are not
-    /// known, and those that ADD has saved are right.
+    /// The upstream servers for this container; an empty list selects the host's servers. `None` if the caller does not
+    /// know them: then the servers that ADD has saved stay valid.
     pub forward: Option<Vec<IpAddr>>,
-    /// The network is internal, so the host must not forward queries of its containers. A container could send data to
-    /// the outside with them.
+    /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
+    /// through them.
     pub internal: bool,
-    /// The container runtime answers at 127.0.0.11 itself, and forwards to `servers` or to 169.254.53.53.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. That server forwards to
+    /// `servers` or to 169.254.53.53.
     pub gateway_only: bool,
 }
 
-/// Whether a string is a domain name of letters, digits, `-` and `_`, without a dot at the end.
+/// Returns whether a string is a domain name of letters, digits, `-` and `_`, without a dot at the end.
 #[must_use]
 pub fn is_domain_name(text: &str) -> bool {
     let is_label = |label: &str| {
@@ -44,30 +46,28 @@ pub fn is_domain_name(text: &str) -> bool {
 
 /// The DNS server of the host's container networks.
 pub trait DnsServer {
-    /// Passes the cookie of the sandbox's network namespace, if it has one. The kernel calls it before each use.
+    /// Sets the cookie that identifies the sandbox's network namespace, if it has one.
+    /// [`Kernel::dns_server`](crate::Kernel::dns_server) calls this method before it returns the server.
     fn set_netns_cookie(&mut self, _cookie: Option<u64>) {}
 
     /// Checks whether the server is installed.
     ///
     /// # Errors
-    /// What is missing, and how to install it.
+    /// Says what is missing, and how to install it.
     fn usable(&mut self) -> Result<(), KernelError>;
 
-    /// Adds an entry, or replaces that of the same attachment. Starts the server if it does not run.
+    /// Adds an entry, or replaces the attachment's existing entry. Starts the server if it does not run.
     ///
     /// # Errors
     /// When the server cannot be started. The entry may exist then.
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError>;
 
-    /// Compares an entry with what the server knows. Returns a sentence if it is different, or if the server does not
-    /// run.
-    ///
-    /// # Errors
-    /// When the entries cannot be read.
+    /// Compares `entry` with the stored entry. Returns a description of the problem if they differ or if the server
+    /// does not run.
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError>;
 
-    /// Removes the entry of an attachment. A missing one is no error. Ends the server if no container is left.
-    /// `addresses` are those that the container had, if they are known.
+    /// Removes the entry of an attachment, if it exists, and stops the server if no container is left. `addresses` are
+    /// the container's addresses, if the caller knows them.
     ///
     /// # Errors
     /// When the entry cannot be removed, or the server does not end.

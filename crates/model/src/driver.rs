@@ -9,33 +9,35 @@ use ipnet::IpNet;
 
 use crate::{Backend, ForwardingBackend, Host, KernelFeature, Mac, Owner, Resource, SharedResource};
 
-/// What a driver can ask while it reads its configuration.
+/// The read-only access to the host that a driver has while it parses its configuration.
 pub struct Context<'a> {
-    /// The host's preferred firewall backend. Only called if the configuration needs a backend and names none, because
-    /// it asks the kernel.
+    /// Returns the host's preferred firewall backend. This queries the kernel, so call it only if the configuration
+    /// needs a backend and names none.
     pub preferred_backend: &'a dyn Fn() -> Backend,
     /// Whether the host can use a firewall backend.
     pub can_use: &'a dyn Fn(Backend) -> bool,
     /// Links, addresses and routes of the host, for example to find the default interface.
     pub host: &'a dyn Host,
-    /// Sends a line of JSON to `overlay-agent` on this host, and returns its answer. An error means that the program
+    /// Sends a line of JSON to `overlay-agent` on this host, and returns the response. An error means that the agent
     /// does not run.
     pub overlay_agent: &'a dyn Fn(&str) -> io::Result<String>,
     /// Reads a file of the host.
     pub read_file: &'a dyn Fn(&Path) -> io::Result<String>,
 }
 
-/// What a network has on this host. Its endpoints share it, and every ADD creates what is missing.
+/// The kernel objects that a network has on this host. All its endpoints share them, and every ADD creates the missing
+/// ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Network {
     /// The shared objects, in the order in which they are created.
     pub resources: Vec<SharedResource>,
-    /// When its links are deleted.
+    /// When the network's host links are deleted.
     pub lifetime: LinkLifetime,
-    /// The host needs the network without an endpoint, too. So DEL of the last one and GC keep links and firewall
-    /// rules. They are deleted after the network's configuration, by `cnm network rm` or `cnm prune`.
+    /// Whether the host needs the network even without endpoints. If so, GC and the last DEL keep the links and
+    /// firewall rules. `cnm network rm` or `cnm prune` deletes them once the network's configuration is removed.
     pub stays: bool,
-    /// Where the links of its endpoints are. What the endpoints share is deleted with the last of them.
+    /// Where DEL and GC look for the links of remaining endpoints. The shared objects are deleted when no endpoint
+    /// remains.
     pub endpoint_links: EndpointLinks,
     /// Name of the link by which the host has a route to each endpoint (`hostAccess` of macvlan). DEL finds the
     /// endpoint's route by its metric ([`Owner::route_metric`]).
@@ -63,15 +65,15 @@ pub enum LinkLifetime {
 /// Where the links of a network's endpoints are. DEL and GC find them by their link group ([`crate::network_group`]).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum EndpointLinks {
-    /// The endpoints share nothing, so they need not be found.
+    /// The endpoints share no objects, so DEL and GC need not look for remaining endpoints.
     #[default]
     None,
-    /// On the host.
+    /// Each endpoint has a link in the host's network namespace.
     OnHost {
-        /// Name of the bridge that they are ports of; `None` if they are no bridge ports.
+        /// Name of the bridge that the links are attached to; `None` if they are not bridge ports.
         bridge: Option<String>,
     },
-    /// In the sandboxes. Such endpoints have no firewall rules.
+    /// Each endpoint has a link only in its sandbox. Such endpoints have no firewall rules.
     InSandboxes {
         /// `IFLA_INFO_KIND` of the links.
         kind: &'static str,
@@ -84,7 +86,7 @@ pub struct Endpoint {
     /// The link that connects the sandbox with the network. ADD creates it first; if its name is taken, ADD fails and
     /// nothing was changed. `None` for drivers that create no link.
     pub link: Option<crate::LinkSpec>,
-    /// Its other objects, in the order in which they are created.
+    /// The endpoint's other objects, in the order in which they are created.
     pub resources: Vec<Resource>,
 }
 
@@ -102,7 +104,8 @@ pub struct Join {
     pub mac: Option<Mac>,
     /// Name of a link in the sandbox. Its addresses are announced to the neighbours when the port forwards frames.
     pub announce: Option<String>,
-    /// The container's name, for the alias of its link on the host. A control plane tells it to the other hosts.
+    /// The container's name, for the alias of its link on the host. A control plane advertises the name to the other
+    /// hosts.
     pub name: Option<String>,
     /// Links that ADD has not created, but adds to the result.
     pub existing_links: Option<ExistingLinks>,
@@ -122,23 +125,24 @@ pub enum ExistingLinks {
 /// Which network namespaces a driver accepts as sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
-    /// Any except the host's, like all CNI plugins. The host's is an error (code 8).
+    /// Any namespace except the host's, as with all reference plugins. The host's namespace is refused with code 8.
     Private,
-    /// Only the host's: the network `host` of Docker.
+    /// Only the host's namespace, as with Docker's network `host`.
     Host,
 }
 
 /// Something that ADD needs from the host. STATUS checks it.
 ///
-/// If it is missing, ADD would fail (code 50), or ADD would succeed, but containers would have limited connectivity
-/// (code 51). Only `cnm status` asks for the second kind.
+/// An unmet need is reported with code 50 if ADD would fail, and with code 51 if containers would only have limited
+/// connectivity. Only `cnm status` asks for code 51.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// This firewall backend can be used.
     Firewall(Backend),
-    /// The kernel has all these features. Those for the described links need not be listed.
+    /// The kernel must have all these features. Features that the driver's described links require need not be listed.
     KernelFeatures(Vec<KernelFeature>),
-    /// Only some containers need this, for example those with limits for their traffic (otherwise code 51).
+    /// A need that only some containers have, for example containers with bandwidth limits. If it is unmet, STATUS
+    /// reports code 51 instead of 50.
     ForSome(Box<Need>),
     /// This backend for [`Forwarding`](crate::Forwarding) can be used.
     Forwarding(ForwardingBackend),
@@ -146,8 +150,8 @@ pub enum Need {
     Parent(String),
     /// If the host has a link of this name, it is up (otherwise code 51). ADD creates the link if it does not exist.
     NotDown(String),
-    /// A link of the host can have these addresses (otherwise code 50, or 51 if it has them already): no other link has
-    /// one of them, and the host would not lose its connection on another link.
+    /// These addresses can be assigned to a host link: no other link has one of them, and they would not break the
+    /// host's connectivity on another link. A conflict is code 50, or 51 if the link already has the addresses.
     Addresses {
         /// Name of the link, which may not exist yet.
         link: String,
@@ -163,7 +167,7 @@ pub enum Need {
     },
     /// The module `br_netfilter` is loaded (otherwise code 51).
     BridgeNetfilter,
-    /// The DNS server for the names of containers is installed.
+    /// The container DNS server, `cnm-resolver`, must be installed.
     DnsServer,
 }
 
@@ -176,10 +180,10 @@ pub trait Driver: Sized {
     const TYPE: &'static str;
     /// The help text.
     const HELP: &'static str;
-    /// The configuration's keys that the driver reads. Those in [`cni::COMMON_KEYS`] are not listed.
+    /// The configuration's keys that the driver reads. [`cni::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
 
-    /// Which network namespaces it accepts as sandbox.
+    /// Which network namespaces the driver accepts as sandbox.
     const ISOLATION: Isolation = Isolation::Private;
 
     /// Reads and checks a configuration, and fills in defaults.
@@ -188,12 +192,12 @@ pub trait Driver: Sized {
     /// Code 7 or 2, with the path of the invalid key and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
-    /// The `type` of the IPAM plugin that gives the addresses; `None` if the network has none.
+    /// Returns the `type` of the IPAM plugin that gives the addresses; `None` if the network has none.
     fn ipam(&self) -> Option<&str> {
         None
     }
 
-    /// The value of `ipam` that the IPAM plugin gets; `None` if it is that of the configuration.
+    /// Returns a modified `ipam` object to pass to the IPAM plugin, or `None` to pass the configuration unchanged.
     fn ipam_conf(&self) -> Option<&Json> {
         None
     }
@@ -216,7 +220,7 @@ pub trait Driver: Sized {
     /// When the lease cannot be used, for example if it has no address.
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error>;
 
-    /// What ADD needs from the host besides the described links and their parents. STATUS checks it.
+    /// Returns what ADD needs from the host besides the described links and their parents. STATUS checks it.
     fn needs(&self) -> Vec<Need> {
         Vec::new()
     }

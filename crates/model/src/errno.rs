@@ -1,6 +1,6 @@
-//! Error numbers of Linux, and what they mean in answers about links, addresses and routes.
+//! Error numbers of Linux, and what they mean in netlink replies about links, addresses and routes.
 //!
-//! The values are those of `asm-generic`, which all architectures have that we build for.
+//! The values come from `asm-generic`, which all architectures that cnm supports use.
 
 /// Operation not permitted.
 pub const EPERM: i32 = 1;

@@ -15,13 +15,13 @@ impl Family {
     /// Both families.
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The family of an address.
+    /// Returns the family of an address.
     #[must_use]
     pub const fn of(address: IpAddr) -> Self {
         if address.is_ipv6() { Self::V6 } else { Self::V4 }
     }
 
-    /// Whether it is IPv6.
+    /// Returns whether the family is IPv6.
     #[must_use]
     pub const fn is_v6(self) -> bool {
         matches!(self, Self::V6)

@@ -1,5 +1,5 @@
-//! What the firewall should do with packets, and the trait of a firewall that does it. `netfilter::HostFirewall` is the
-//! real one.
+//! Firewall intents, which say what should happen to packets, and the trait [`Firewall`], which turns them into rules.
+//! `netfilter::HostFirewall` implements the trait.
 
 use std::net::IpAddr;
 
@@ -18,17 +18,17 @@ pub enum Intent {
     /// Source NAT: packets from an endpoint to destinations outside of its subnet get the host's address. Multicasts
     /// are not changed.
     ///
-    /// With nftables it is shared and covers the whole subnet. With iptables each endpoint has rules for its own
-    /// address, as in the reference plugin. With both, shared rules of nftables drop the packets that cannot be
-    /// masqueraded, and lower the MSS of TCP to that of the route.
+    /// With nftables the intent is shared and covers the whole subnet. With iptables each endpoint has rules for its
+    /// own address, as in the reference plugin. With both, shared rules of nftables drop the packets that cannot be
+    /// masqueraded, and clamp the TCP MSS to the route's MTU.
     Masquerade {
         /// Interface by which the packets enter the host: the bridge.
         device: String,
         /// The endpoint's address with its subnet's prefix length.
         address: IpNet,
-        /// The address that the packets get. `None`: that of the interface by which they leave.
+        /// The source address of masqueraded packets. `None` means the address of the outgoing interface.
         outbound: Option<IpAddr>,
-        /// The firewall that has the rules.
+        /// The firewall backend in which the rules are created.
         backend: Backend,
     },
     /// Drops frames of an endpoint whose source MAC address is not its own (`macspoofchk`). Always nftables, family
@@ -40,7 +40,7 @@ pub enum Intent {
         mac: Mac,
     },
     /// Drops IPv6 router advertisements that endpoints send, so that other endpoints do not configure themselves by
-    /// them. One rule covers the bridge ports of all our networks, and is never deleted. Without nftables for bridges
+    /// them. One rule covers the bridge ports of all cnm networks, and is never deleted. Without nftables for bridges
     /// there is no such rule.
     DropRouterAdvertisements,
     /// Restricts what is forwarded from and to a network. Shared, always nftables.
@@ -71,9 +71,9 @@ pub enum Intent {
         /// accepted at the endpoint's own address.
         trusted: Vec<String>,
     },
-    /// Accepts packets to and from the ingress addresses of containers on other hosts
-    /// ([`ingress_addresses`](crate::ingress_addresses)), if the host has redirected them there. Shared, always
-    /// nftables.
+    /// Accepts routing-mesh traffic: packets that this host has redirected to the ingress address
+    /// ([`ingress_addresses`](crate::ingress_addresses)) of a container on another host, and the replies. Shared,
+    /// always nftables.
     Ingress {
         /// Name of the bridge.
         device: String,
@@ -90,11 +90,12 @@ pub enum Intent {
         /// The hosts whose packets are accepted.
         from: VxlanSenders,
     },
-    /// Accepts forwarded packets of an attachment that the host's policy would drop, and drops those that its ingress
-    /// policy forbids. [`Forwarding::shared`] says whether it is shared.
+    /// Accepts an attachment's forwarded packets that the host's policy would drop, and drops packets that its
+    /// `ingressPolicy` forbids. [`Forwarding::shared`] says whether the whole network shares the rules.
     Forward(Forwarding),
-    /// Accepts packets from a routed subnet, responses to it, and connections that the host redirects to it, where only
-    /// the default of another program's chain would drop them. Shared, always nftables.
+    /// Lets the traffic of a routed subnet pass other programs' default-drop chains: packets from the subnet, replies
+    /// to them, and connections that the host redirects (DNAT) to the subnet. Explicit drop rules still apply. Shared,
+    /// always nftables.
     AcceptRouted(IpNet),
     /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT). A port that another
     /// container has published is an error.
@@ -102,7 +103,7 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// The host's interface by which packets of the network pass, if the rules compare its name.
+    /// Returns the name of the network's host interface, or `None` if this intent's rules do not match on that name.
     pub const fn device_mut(&mut self) -> Option<&mut String> {
         match self {
             Self::Masquerade { device, .. }
@@ -119,7 +120,7 @@ impl Intent {
         }
     }
 
-    /// The address that is masqueraded, and the backend; `None` for other intents.
+    /// Returns the address that is masqueraded, and the backend; `None` for other intents.
     #[must_use]
     pub const fn masqueraded(&self) -> Option<(IpNet, Backend)> {
         if let Self::Masquerade { address, backend, .. } = self { Some((*address, *backend)) } else { None }
@@ -160,24 +161,26 @@ pub enum VxlanSenders {
     },
 }
 
-/// The number of the layout of our tables in nf_tables. `overlay-agent` tells it, because it may still run after an
-/// upgrade.
+/// The version of the layout of cnm's nftables tables. `overlay-agent` reports its own version to the plugin, because
+/// an old agent may still run after an upgrade.
 pub const FIREWALL_LAYOUT: u32 = 2;
 
-/// Where `overlay-agent` answers other programs of this host.
+/// Path of the Unix socket at which `overlay-agent` accepts requests.
 pub const OVERLAY_AGENT_SOCKET: &str = "/run/overlay-agent.sock";
 
-/// Where `overlay-agent` answers if it runs in a pod of Kubernetes, which then need not mount all of `/run`.
+/// Path of `overlay-agent`'s socket when the agent runs in a Kubernetes pod. It is in a subdirectory, so that the pod
+/// need not mount all of `/run`.
 pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 
 /// The WireGuard device that `overlay-agent` creates. Encrypted overlays send their packets by it.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 
-/// Where `overlay-agent` saves what must survive a restart. `VNI.json` has this host's parts of a network's subnets.
+/// The state directory of `overlay-agent`. The file `VNI.json` holds this host's host subnets in the overlay with that
+/// VNI.
 pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
-/// Where `overlay-agent` keeps the files that it cannot write to [`OVERLAY_AGENT_DIRECTORY`]. They are newer than
-/// those.
+/// The directory for state files that `overlay-agent` cannot write to [`OVERLAY_AGENT_DIRECTORY`]. If both directories
+/// have a file, the copy in this fallback directory is newer.
 pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";
 
 /// The program that finds the hosts and containers of an overlay.
@@ -204,19 +207,19 @@ pub enum PluginRules {
 
 /// The firewall of the host's network namespace.
 pub trait Firewall {
-    /// The backend for configurations that name none: nftables if the kernel has it, otherwise iptables.
+    /// Returns the backend for configurations that name none: nftables if the kernel has it, otherwise iptables.
     fn preferred(&mut self) -> Backend;
 
     /// Checks whether a backend can be used.
     ///
     /// # Errors
-    /// What is missing, and how to install or enable it.
+    /// Says what is missing, and how to install or enable it.
     fn usable(&mut self, backend: Backend) -> Result<(), KernelError>;
 
     /// Checks whether a backend for [`Forwarding`] can be used.
     ///
     /// # Errors
-    /// What is missing, and how to install or enable it.
+    /// Says what is missing, and how to install or enable it.
     fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
         match (backend, self.preferred()) {
             (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
@@ -226,17 +229,14 @@ pub trait Firewall {
         }
     }
 
-    /// Whether [`Firewall::install`] needs the host lock exclusively for `intents`. It does if one program reads the
-    /// rules and another one writes them, because a change in between would be lost.
+    /// Returns whether [`Firewall::install`] needs the host lock exclusively for `intents`. That is the case if the
+    /// rules are read and written by separate commands: a concurrent change between the two would be lost.
     fn needs_exclusive_lock(&mut self, _intents: &[Intent]) -> bool {
         false
     }
 
-    /// Whether `network` may lack objects, because 6580995 or 1d1cf5d has made its rules, and no ADD or REPAIR has
-    /// completed them since. CHECK accepts that.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
+    /// Returns whether the rules of `network` were created by 0.1.0-alpha or 0.1.0-beta, and no ADD or REPAIR has
+    /// completed them since. CHECK accepts missing objects in such a network.
     fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
     }
@@ -259,37 +259,34 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// Compares `intents` with the rules that exist. Returns one sentence for each that is missing or different, and
-    /// none if the network [has outdated rules](Firewall::has_outdated_rules).
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
+    /// Compares `intents` with the existing rules. Returns one message for each intent whose rules are missing or
+    /// different. Returns no messages if the network [has outdated rules](Firewall::has_outdated_rules).
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes the rules of one plugin that belong to `owner` alone from every backend, and those that its reference
-    /// plugin left for the same attachment. Missing rules are no error.
+    /// Deletes the unshared rules that `plugin` has for `owner`, from every backend. Also deletes rules that the
+    /// corresponding reference plugin created for the attachment. Missing rules are not an error.
     ///
     /// `known` are the intents of `owner`, if the caller knows them. Some rules of the reference plugins can only be
     /// found by the addresses in them. The caller does not hold the host lock.
     ///
     /// # Errors
-    /// What could not be deleted, after everything was tried.
+    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError>;
 
     /// Deletes the rules that the endpoints of `network` share.
     ///
-    /// The caller holds the host lock exclusively, and has seen under it that the network has no endpoint. So an ADD at
-    /// the same time either was seen, or finds that the rules are missing and creates them.
+    /// The caller holds the host lock exclusively, and has checked under the lock that the network has no endpoint. So
+    /// a concurrent ADD either counts as an endpoint, or runs afterwards and creates the rules again.
     ///
     /// # Errors
-    /// What could not be deleted, after everything was tried.
+    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
 
-    /// Completes [`Firewall::remove_shared`], also that of a killed process: removes the network's subnets from their
-    /// zone of firewalld. The caller does not hold the host lock.
+    /// Removes the network's subnets from their firewalld zone. This completes [`Firewall::remove_shared`], even if the
+    /// process that called it was killed. The caller does not hold the host lock.
     ///
     /// # Errors
-    /// What could not be removed, after everything was tried.
+    /// Continues after a failure, then reports everything that could not be removed.
     fn remove_from_zones(&mut self, _network: &str) -> Result<(), KernelError> {
         Ok(())
     }
@@ -297,27 +294,26 @@ pub trait Firewall {
     /// GC: deletes the rules of one plugin that belong to attachments of `network` which are not `valid`.
     ///
     /// # Errors
-    /// What could not be deleted, after everything was tried.
+    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
 
-    /// Whether [`Firewall::install`] has met rules that may have been loaded from a file.
+    /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset, and so
+    /// may be stale.
     fn has_met_loaded_rules(&self) -> bool {
         false
     }
 
-    /// Lists the users of all rules. A user may be listed several times.
-    ///
-    /// # Errors
-    /// When the rules cannot be read.
+    /// Lists the owners of all rules. An owner may be listed several times.
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         Ok(Vec::new())
     }
 
-    /// Deletes the rules of some users. The caller holds the host lock exclusively, and has seen under it that they do
-    /// not exist. Afterwards it calls [`Firewall::remove_from_zones`] for their networks.
+    /// Deletes the rules of the given owners. The caller holds the host lock exclusively, and has checked under the
+    /// lock that these owners no longer exist. Afterwards the caller must call [`Firewall::remove_from_zones`] for
+    /// their networks.
     ///
     /// # Errors
-    /// What could not be deleted, after everything was tried.
+    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_rule_owners(&mut self, _users: &[RuleOwnerId]) -> Result<(), KernelError> {
         Ok(())
     }

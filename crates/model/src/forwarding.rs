@@ -13,18 +13,17 @@ pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
 pub struct Forwarding {
     /// The attachment's addresses, each with its subnet's prefix length.
     pub addresses: Vec<IpNet>,
-    /// Name of the host's interface by which its packets enter and leave the host: the bridge.
+    /// Name of the host's interface by which the container's packets enter and leave the host: the bridge.
     pub device: Option<String>,
-    /// The endpoints of the network share the rules, which accept its subnets. The driver's DEL deletes them with the
-    /// last endpoint, so this is only possible if the driver is one of ours. Otherwise the attachment has rules for its
-    /// own addresses.
+    /// Whether all endpoints of the network share rules that accept the network's subnets. This requires a cnm driver,
+    /// whose DEL deletes the rules with the last endpoint. If false, the attachment has rules for its own addresses.
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
-    /// Whether the network's published ports are opened through another firewall's default of drop. `None`: the host's
-    /// settings decide.
+    /// Whether the network's published ports are accepted even if another firewall drops forwarded packets by default.
+    /// `None` leaves the choice to the host's firewall settings.
     pub accepts_published: Option<bool>,
-    /// The firewall that has the rules.
+    /// The firewall backend in which the rules are created.
     pub forwarding_backend: ForwardingBackend,
     /// Name of the iptables chain for the administrator's own rules. Packets pass it before they are accepted.
     pub admin_chain: String,
@@ -35,16 +34,16 @@ pub struct Forwarding {
 /// Which packets a network accepts from bridges of the host (`ingressPolicy`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Ingress {
-    /// All packets.
+    /// Accepts packets from all bridges.
     Open,
-    /// Not those from another bridge whose network has an ingress policy, too.
+    /// Drops packets from other bridges whose networks also have an ingress policy.
     SameBridge,
-    /// Neither those from such bridges, nor those from other endpoints on the same bridge.
+    /// Like [`Ingress::SameBridge`], and also drops packets from other endpoints on the same bridge.
     Isolated,
 }
 
 impl Ingress {
-    /// The value of `ingressPolicy`.
+    /// Returns the value of `ingressPolicy`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -64,7 +63,7 @@ pub enum ForwardingBackend {
     Nftables,
     /// iptables and ip6tables, with the chains of the reference plugin.
     Iptables,
-    /// nf_tables, and an error if firewalld does not run.
+    /// Uses nf_tables like [`ForwardingBackend::Nftables`], but fails if firewalld does not run.
     Firewalld,
 }
 

@@ -2,14 +2,14 @@
 
 use sha2::{Digest, Sha512};
 
-/// The first bytes of the SHA-512 hash of `text`.
+/// Returns the first bytes of the SHA-512 hash of `text`.
 pub(crate) fn hash<const BYTES: usize>(text: &str) -> [u8; BYTES] {
     let digest = Sha512::digest(text.as_bytes());
     std::array::from_fn(|index| digest[index])
 }
 
-/// The first `digits` hexadecimal digits of the SHA-512 hash of `text`. The reference plugins shorten names in the same
-/// way.
+/// Returns the first `digits` hexadecimal digits of the SHA-512 hash of `text`. The reference plugins shorten names in
+/// the same way.
 pub(crate) fn hex_of_sha512(text: &str, digits: usize) -> String {
     let digest = Sha512::digest(text.as_bytes());
     let halves = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);

@@ -10,58 +10,31 @@ use crate::{DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Ne
 /// Read access to the host, for drivers that read their configuration.
 pub trait Host {
     /// Looks up a link of the host; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// When the kernel does not answer.
     fn link(&self, name: &LinkName) -> Result<Option<Link>, KernelError>;
 
     /// Lists all links of the host.
-    ///
-    /// # Errors
-    /// When the kernel does not list the links.
     fn links(&self) -> Result<Vec<Link>, KernelError>;
 
     /// Lists the IPv4 and IPv6 addresses of the host's link with this index.
-    ///
-    /// # Errors
-    /// When the kernel does not list the addresses.
     fn addresses(&self, link: u32) -> Result<Vec<IpNet>, KernelError>;
 
-    /// Lists the IPv4 and IPv6 routes by the host's link with this index ([`Kernel::routes`]).
-    ///
-    /// # Errors
-    /// When the kernel does not list the routes.
+    /// Lists the IPv4 and IPv6 routes through the host's link with this index ([`Kernel::routes`]).
     fn routes(&self, link: u32) -> Result<Vec<Route>, KernelError>;
 
-    /// The route by which packets to the address `to` leave the host; `None` if there is no route.
-    ///
-    /// # Errors
-    /// When the kernel does not answer.
+    /// Returns the route by which packets to the address `to` leave the host; `None` if there is no route.
     fn route_to(&self, to: IpAddr) -> Result<Option<RouteLookup>, KernelError>;
 
-    /// The link of the first default route, IPv4 before IPv6; `None` if there is none. A macvlan's parent may be in the
-    /// sandbox, so `netns` says where to look.
-    ///
-    /// # Errors
-    /// When the kernel does not list the routes.
+    /// Returns the link of the first default route, IPv4 before IPv6; `None` if there is none. A macvlan's parent may
+    /// be in the sandbox, so `netns` says where to look.
     fn default_link(&self, netns: Netns) -> Result<Option<Link>, KernelError>;
 
     /// Lists the default routes of the host ([`Kernel::default_routes`]).
-    ///
-    /// # Errors
-    /// When the kernel does not list the routes.
     fn default_routes(&self) -> Result<Vec<DefaultRoute>, KernelError>;
 
     /// Lists the policy routing rules of networks ([`Kernel::rules`]).
-    ///
-    /// # Errors
-    /// When the kernel does not list the rules.
     fn rules(&self) -> Result<Vec<RoutingRule>, KernelError>;
 
-    /// Whether the kernel has a feature ([`Kernel::has_feature`]).
-    ///
-    /// # Errors
-    /// When the kernel does not answer.
+    /// Returns whether the kernel has a feature ([`Kernel::has_feature`]).
     fn has_feature(&self, feature: KernelFeature) -> Result<bool, KernelError>;
 }
 

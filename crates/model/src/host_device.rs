@@ -4,22 +4,19 @@ use cni::{AddResult, Interface};
 
 use crate::{Host, KernelError, LinkName, Owner};
 
-/// Whether one of our drivers has attached the container. Then `prevResult` lists the host's end of its link with the
-/// name that our drivers choose, and their DEL deletes shared firewall rules with the last endpoint.
+/// Returns whether a cnm driver has attached the container, which shows in the name of the host-side veth in
+/// `prevResult`. Only cnm's drivers delete shared firewall rules with the last endpoint.
 #[must_use]
 pub fn is_attached_by_us(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();
     previous.interfaces.iter().any(|interface| is_on_host(interface) && interface.name == port)
 }
 
-/// Name of the interface by which the host reaches the container's addresses; `None` if there is none.
+/// Returns the name of the interface by which the host reaches the container's addresses; `None` if there is none.
 ///
-/// Our drivers list it first in `prevResult`, or as `<bridge>.<vlan>`. With other plugins it is the interface of the
-/// host's route to the container. If the host has no such route, because it is not the gateway, it is the first
-/// interface of the host in `prevResult`.
-///
-/// # Errors
-/// When the kernel cannot be asked.
+/// cnm's drivers list this interface first in `prevResult`, or as `<bridge>.<vlan>`. With other plugins it is the
+/// interface of the host's route to the container. If the host has no such route, because it is not the gateway, it is
+/// the first interface of the host in `prevResult`.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
     let mut listed = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = listed.next().map(|interface| &interface.name) else { return by_route(previous, host) };
@@ -33,7 +30,7 @@ pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Resu
     }
 }
 
-/// Name of the interface by which the host sends to the container directly, not through a router.
+/// Returns the name of the interface by which the host sends to the container directly, not through a router.
 fn by_route(previous: &AddResult, host: &dyn Host) -> Result<Option<String>, KernelError> {
     for ip in &previous.ips {
         let route = host.route_to(ip.address.addr())?.filter(|route| !route.local && route.gateway.is_none());

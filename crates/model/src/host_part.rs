@@ -1,11 +1,12 @@
-//! Divides the subnet of an overlay into parts: each host assigns addresses of its own part.
+//! Divides the subnet of an overlay into host subnets, which function names call *parts*. Each host assigns addresses
+//! from its own host subnet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// The prefix length of the parts if the configuration has none: 256 parts of an IPv4 subnet, or fewer so that each has
-/// 14 addresses; 65,536 parts of an IPv6 subnet.
+/// Returns the default prefix length of host subnets. An IPv4 subnet is divided into 256 host subnets and an IPv6
+/// subnet into 65,536, or into fewer if they would be smaller than a /28 or /124.
 #[must_use]
 pub fn default_host_prefix(subnet: IpNet) -> u8 {
     match subnet {
@@ -14,16 +15,17 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
     }
 }
 
-/// The part of a subnet that a host takes if it is free. The last bits of the host's address are the number of the
-/// part: with parts of `/24`, 192.0.2.7 takes 10.94.7.0/24 of `10.94.0.0/16`.
+/// Returns the host subnet that a host tries first. The last bits of the host's address select it: with a `prefix` of
+/// 24, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16.
 ///
-/// `prefix` is the prefix length of the parts.
+/// `prefix` is the prefix length of the host subnets.
 #[must_use]
 pub fn preferred_part(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
     part(subnet, prefix, bits(host))
 }
 
-/// All other parts of a subnet: those after `first`, then those before it. They have the prefix length of `first`.
+/// Returns all host subnets of `subnet` except `first`, starting after `first` and wrapping around. They have the same
+/// prefix length as `first`.
 pub fn other_parts(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
     let prefix = first.prefix_len();
     let number = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
@@ -31,7 +33,7 @@ pub fn other_parts(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
     (1..count).map(move |offset| part(subnet, prefix, number.wrapping_add(offset)))
 }
 
-/// The part of a subnet with a number. Only the bits of the number that a part can have are used.
+/// Returns the host subnet with the index `number`, modulo the number of host subnets.
 fn part(subnet: IpNet, prefix: u8, number: u128) -> IpNet {
     let length = prefix.saturating_sub(subnet.prefix_len());
     let number = if length >= 128 { number } else { number & ((1 << length) - 1) };

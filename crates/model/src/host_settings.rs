@@ -8,22 +8,22 @@ const ALIAS: usize = 255;
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
-/// They are in its alias, because the kernel moves a network card back to the host if the sandbox is deleted. DEL, GC
-/// or the next ADD finds it there and restores them.
+/// The settings are stored in the link's alias. If the sandbox is deleted, the kernel moves a network card back to the
+/// host; DEL, GC or the next ADD then finds the card and restores its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSettings {
-    /// Its name.
+    /// The link's name on the host.
     pub name: String,
-    /// `IFLA_GROUP`
+    /// The link's original group (`IFLA_GROUP`).
     pub group: u32,
-    /// `IFF_UP`
+    /// Whether the link was up (`IFF_UP`).
     pub up: bool,
-    /// `IFLA_IFALIAS`. It is lost if it does not fit into the new alias.
+    /// The link's original alias (`IFLA_IFALIAS`). It is lost if it does not fit into cnm's alias.
     pub alias: String,
 }
 
 impl HostSettings {
-    /// The alias of the link while it belongs to `owner`: that of other links, then the settings.
+    /// Returns the alias that the link has while it belongs to `owner`: [`Owner::alias`], followed by these settings.
     #[must_use]
     pub fn to_alias(&self, owner: &Owner) -> String {
         let Self { name, group, up, alias } = self;

@@ -1,8 +1,8 @@
 //! Ports that are published on every host of an overlay (`ingress`).
 //!
-//! The host to which a client connects sends the packets to a container on another host. They keep the client's
-//! address. So that the answers come back to the same host, it has an address of its own for each such container: an
-//! *ingress address*.
+//! The host to which a client connects may forward the packets to a container on another host. The packets keep the
+//! client's source address, but the replies must return through the forwarding host. So that host addresses each remote
+//! container by an *ingress address* from a range of its own.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -13,16 +13,16 @@ use crate::Family;
 /// All IPv4 ingress addresses. They are reserved (RFC 1112, class E), so hardly any network has them, and Linux routes
 /// them.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
-/// All IPv6 ingress addresses: a random prefix (RFC 4193), with an IPv4 ingress address behind it.
+/// All IPv6 ingress addresses: a random prefix (RFC 4193), followed by an IPv4 ingress address.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
 
-/// All ingress addresses of a family.
+/// Returns all ingress addresses of a family.
 #[must_use]
 pub const fn ingress_addresses(family: Family) -> IpNet {
     if family.is_v6() { IpNet::V6(ADDRESSES6) } else { IpNet::V4(ADDRESSES4) }
 }
 
-/// The ingress addresses of a family that correspond to those of an IPv4 subnet.
+/// Maps a subnet of IPv4 ingress addresses to `family`. For IPv4 the subnet stays the same.
 #[must_use]
 pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     let network = ingress_address(family, subnet.network());
@@ -30,7 +30,7 @@ pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     IpNet::new(network, length).unwrap_or(network.into())
 }
 
-/// The ingress address of a family that corresponds to an IPv4 one.
+/// Maps an IPv4 ingress address to `family`. For IPv4 the address stays the same.
 #[must_use]
 pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     if family.is_v6() {
@@ -40,19 +40,19 @@ pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     }
 }
 
-/// Whether an address is an ingress address.
+/// Returns whether an address is an ingress address.
 #[must_use]
 pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)
 }
 
 /// A container whose ports are published on every host. In its sandbox, packets to ingress addresses are redirected to
-/// its own.
+/// the container's own address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
     /// Name of the link in the sandbox.
     pub link: String,
-    /// Its addresses, at most one of each family.
+    /// The link's addresses, at most one of each family.
     pub addresses: Vec<IpAddr>,
 }
 

@@ -25,8 +25,8 @@ pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: us
     Ok(())
 }
 
-/// The addresses that the link `ifname` in the sandbox has, as the result of ADD lists them. Addresses without an
-/// interface belong to every link.
+/// Returns the addresses that the link `ifname` in the sandbox has, as the result of ADD lists them. Addresses without
+/// an interface belong to every link.
 #[must_use]
 pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
     let is_own = |ip: &&Ip| {
@@ -36,25 +36,25 @@ pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
     result.ips.iter().filter(is_own).cloned().collect()
 }
 
-/// Whether one of the addresses is of this family.
+/// Returns whether one of the addresses is of this family.
 #[must_use]
 pub fn has_family(ips: &[Ip], family: Family) -> bool {
     ips.iter().any(|ip| Family::of(ip.address.addr()) == family)
 }
 
-/// Whether a route of a lease is a default route of this family.
+/// Returns whether a route of a lease is a default route of this family.
 #[must_use]
 pub fn is_default_route(route: &cni::Route, family: Family) -> bool {
     route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family
 }
 
-/// The IPv4 address of an endpoint, or its first address if it has none.
+/// Returns an endpoint's first IPv4 address, or its first IPv6 address if it has no IPv4.
 #[must_use]
 pub fn main_address(ips: &[Ip]) -> Option<IpAddr> {
     ips.iter().map(|ip| ip.address.addr()).min_by_key(IpAddr::is_ipv6)
 }
 
-/// The first address of a subnet. It is the gateway if neither the configuration nor the lease names another.
+/// Returns the first address of a subnet. It is the gateway if neither the configuration nor the lease names another.
 #[must_use]
 pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     match subnet.network() {
@@ -63,15 +63,14 @@ pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     }
 }
 
-/// The resources of a link in a sandbox for a lease: addresses, link up, and routes. `nodad` skips duplicate address
-/// detection of IPv6.
+/// Returns the resources that configure a container's link with a lease: its addresses, the state up, and its routes.
 #[must_use]
 pub fn link_resources(link: &str, lease: &AddResult, nodad: bool) -> Vec<Resource> {
     resources(link, lease, nodad, false)
 }
 
-/// The resources of a link in a sandbox for a lease, if the kernel should announce its addresses to the neighbours when
-/// it comes up.
+/// Returns the same resources as [`link_resources`], and also makes the kernel announce the addresses (gratuitous ARP,
+/// unsolicited neighbour advertisements) when the link comes up.
 ///
 /// Duplicate address detection is skipped, because the kernel does not announce an IPv6 address while it is checked.
 #[must_use]
@@ -84,7 +83,7 @@ fn resources(link: &str, lease: &AddResult, nodad: bool, announced: bool) -> Vec
     let netns = Netns::Sandbox;
     let mut resources = Vec::new();
 
-    // Sysctls are files and come first, so that all netlink messages after them are sent together.
+    // List the sysctls first: they are file writes, and would otherwise split the batch of netlink messages.
     if has_family(&lease.ips, Family::V6) {
         resources.push(Resource::Ipv6 { link: link.to_owned() });
         resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/keep_addr_on_down"), "1"));
@@ -108,7 +107,7 @@ fn resources(link: &str, lease: &AddResult, nodad: bool, announced: bool) -> Vec
     resources
 }
 
-/// A sysctl of the sandbox. It is skipped if the kernel does not have it, for example without IPv6.
+/// Returns a sysctl of the sandbox. It is skipped if the kernel does not have it, for example without IPv6.
 #[must_use]
 pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
     Resource::Sysctl(Sysctl::optional(Netns::Sandbox, key, value))
@@ -117,7 +116,7 @@ pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
 /// `RT_SCOPE_LINK`. Destinations with this scope or a higher one are on the link, not behind a gateway.
 const SCOPE_LINK: u8 = 253;
 
-/// The next hop of a route: the one that it names, or the first gateway of its address family. `None` if the
+/// Returns the next hop of a route: the one that it names, or the first gateway of its address family. `None` if the
 /// destination is on the link.
 fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= SCOPE_LINK) {
@@ -127,8 +126,8 @@ fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     route.gw.or_else(|| gateways.find(|gateway| gateway.is_ipv6() == route.dst.addr().is_ipv6()))
 }
 
-/// Whether a route of a lease leads out of the network: it has a gateway, or is a default route. Internal networks drop
-/// such routes.
+/// Returns whether a route of a lease leads out of the network: it has a gateway, or is a default route. Internal
+/// networks drop such routes.
 #[must_use]
 pub fn leaves_network(route: &cni::Route, ips: &[Ip]) -> bool {
     next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop))) || route.dst.prefix_len() == 0

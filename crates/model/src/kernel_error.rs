@@ -18,19 +18,19 @@ pub struct KernelError {
 }
 
 impl KernelError {
-    /// An error with a number of errno(3).
+    /// Returns an error with a number of errno(3).
     #[must_use]
     pub fn new(what: impl Into<String>, errno: i32, message: impl Into<String>) -> Self {
         Self { what: what.into(), errno, message: message.into() }
     }
 
-    /// An error that is not from the kernel, and has no number.
+    /// Returns an error that is not from the kernel, and has no number.
     #[must_use]
     pub fn other(what: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new(what, 0, message)
     }
 
-    /// The error of a system call that the standard library has made.
+    /// Returns the error of a system call that the standard library has made.
     #[must_use]
     pub fn io(what: impl Into<String>, error: &std::io::Error) -> Self {
         match error.raw_os_error() {
@@ -53,7 +53,7 @@ impl fmt::Display for KernelError {
     }
 }
 
-/// Adds advice if the error usually has one cause.
+/// Converts to a CNI error, with advice for error numbers that usually have a single cause.
 impl From<KernelError> for cni::Error {
     fn from(error: KernelError) -> Self {
         let advice = match error.errno {

@@ -42,7 +42,7 @@ pub enum KernelFeature {
 }
 
 impl KernelFeature {
-    /// The feature that the kernel needs to create links of a kind. `None` if no driver creates this kind.
+    /// Returns the feature that the kernel needs to create links of a kind. `None` if no driver creates this kind.
     #[must_use]
     pub const fn of_link(kind: &LinkKind) -> Option<Self> {
         Some(match kind {
@@ -60,7 +60,7 @@ impl KernelFeature {
         })
     }
 
-    /// The kind of links, the module and the option.
+    /// Returns the names under which the kernel knows this feature.
     const fn names(self) -> (Option<&'static str>, &'static str, &'static str) {
         match self {
             Self::Ifb => (Some("ifb"), "ifb", "CONFIG_IFB"),
@@ -82,19 +82,20 @@ impl KernelFeature {
         }
     }
 
-    /// The kind of links (`IFLA_INFO_KIND`) that need this feature. `None` for the others.
+    /// Returns the kind of links (`IFLA_INFO_KIND`) that need this feature. `None` for queueing disciplines,
+    /// classifiers and actions.
     #[must_use]
     pub const fn link_kind(self) -> Option<&'static str> {
         self.names().0
     }
 
-    /// The kernel module, as `modprobe` takes it.
+    /// Returns the kernel module, as `modprobe` takes it.
     #[must_use]
     pub const fn module(self) -> &'static str {
         self.names().1
     }
 
-    /// The option of the kernel's configuration.
+    /// Returns the kernel's build option for this feature, for example `CONFIG_VXLAN`.
     #[must_use]
     pub const fn option(self) -> &'static str {
         self.names().2

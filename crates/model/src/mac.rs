@@ -38,20 +38,20 @@ impl Mac {
         }
     }
 
-    /// The MAC address of a host's own gateway in an overlay. `host` must be different on each host.
+    /// Returns the MAC address of a host's own gateway in an overlay. `host` must be different on each host.
     #[must_use]
     pub const fn of_gateway(host: u32) -> Self {
         let [a, b, c, d] = host.to_be_bytes();
         Self([0x02, b'v', a, b, c, d])
     }
 
-    /// Whether [`Mac::of_gateway`] has made it.
+    /// Returns whether this is an overlay gateway's address, as made by [`Mac::of_gateway`].
     #[must_use]
     pub const fn is_of_gateway(self) -> bool {
         matches!(self.0, [0x02, b'v', ..])
     }
 
-    /// Whether an interface can have it: it is unicast and not all zeros.
+    /// Returns whether an interface can have this address: it must be unicast and not all zeros.
     #[must_use]
     pub fn is_assignable(self) -> bool {
         self.0[0] & 1 == 0 && self.0 != [0; 6]
@@ -65,7 +65,7 @@ impl fmt::Display for Mac {
     }
 }
 
-/// The text is no MAC address: not six hexadecimal bytes.
+/// The error for a string that is not a MAC address of six hexadecimal bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a MAC address of six bytes")]
 pub struct ParseMacError;
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn an_ip_address_always_has_the_same_mac_address() {
-        // The address that Docker had for it.
+        // Docker derived the same MAC address from this IP address.
         assert_eq!(Mac::of_ip("172.17.0.2".parse().unwrap()).to_string(), "02:42:ac:11:00:02");
         let [one, other] = ["fd00:94:0:1::2", "fd00:94:0:2::2"].map(|text| Mac::of_ip(text.parse().unwrap()));
         assert!(one != other && one.is_assignable() && other.is_assignable());

@@ -5,10 +5,10 @@ use std::fmt;
 /// One of the two network namespaces that a call of a plugin works with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Netns {
-    /// The host's: the one in which the plugin was started.
+    /// The host's network namespace, in which the plugin was started.
     #[default]
     Host,
-    /// The container's: the one that `CNI_NETNS` names.
+    /// The container's network namespace, which `CNI_NETNS` names.
     Sandbox,
 }
 

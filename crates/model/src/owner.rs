@@ -16,10 +16,10 @@ const ROUTE_METRICS: u32 = 1 << 30;
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
 const ALIAS: usize = 255;
 
-/// What stands before the name of a foreign link in [`Owner::full_alias`].
+/// The prefix that marks the name of another program's link in [`Owner::full_alias`].
 const FOREIGN: &str = "foreign:";
 
-/// The link group (`IFLA_GROUP`) of the endpoints of `network`.
+/// Returns the link group (`IFLA_GROUP`) of the endpoints of `network`.
 ///
 /// It is at least 2^30, so that it is not the kernel's default group 0. It is below 2^31, because some tools print
 /// groups as signed numbers.
@@ -28,29 +28,29 @@ pub fn network_group(network: &str) -> u32 {
     u32::from_be_bytes(hash(network)) & 0x1fff_ffff | 0x4000_0000
 }
 
-/// The link group (`IFLA_GROUP`) of endpoints that a DEL is removing from `network`. They do not count as endpoints any
-/// more, and GC deletes them if the DEL was killed.
+/// Returns the link group (`IFLA_GROUP`) of endpoints that a DEL is removing from `network`. They do not count as
+/// endpoints any more, and GC deletes them if the DEL was killed.
 #[must_use]
 pub fn leaving_group(network: &str) -> u32 {
     network_group(network) & 0x1fff_ffff | 0x2000_0000
 }
 
-/// The link group (`IFLA_GROUP`) of links that we have created for all endpoints of `network`, like a bridge.
+/// Returns the link group (`IFLA_GROUP`) of links that cnm has created for all endpoints of `network`, like a bridge.
 ///
 /// The kernel sets the group when it creates the link, but the alias only with the next message. So the group shows
-/// that the link is ours even if ADD was killed in between.
+/// that the link belongs to cnm even if ADD was killed in between.
 #[must_use]
 pub fn shared_group(network: &str) -> u32 {
     network_group(network) & 0x1fff_ffff | 0x6000_0000
 }
 
-/// Whether a group is [`shared_group`] of some network.
+/// Returns whether a group is [`shared_group`] of some network.
 #[must_use]
 pub const fn is_shared_group(group: u32) -> bool {
     group >> 29 == 0x6000_0000 >> 29
 }
 
-/// Whether a group is [`network_group`] or [`leaving_group`] of some network.
+/// Returns whether a group is [`network_group`] or [`leaving_group`] of some network.
 #[must_use]
 pub const fn is_endpoint_group(group: u32) -> bool {
     matches!(group >> 29, 1 | 2)
@@ -68,13 +68,13 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner with these names.
+    /// Creates an owner from the network name, the container id and the interface name.
     #[must_use]
     pub fn new(network: impl Into<String>, container: impl Into<String>, ifname: impl Into<String>) -> Self {
         Self { network: network.into(), container: container.into(), ifname: ifname.into() }
     }
 
-    /// The name of the host's end of the veth pair: `veth` and 11 characters of a hash (55 bits).
+    /// Returns the name of the host's end of the veth pair: `veth` and 11 characters of a hash (55 bits).
     ///
     /// With 10,000 attachments on a host, the probability that two have the same name is about 1 in 700 million.
     #[must_use]
@@ -89,54 +89,54 @@ impl Owner {
         name
     }
 
-    /// The name of the ifb device that limits traffic from the sandbox, as the reference plugin computes it.
+    /// Returns the name of the ifb device that limits traffic from the sandbox, as the reference plugin computes it.
     ///
-    /// The interface name is not part of it. So two interfaces of a container on one network have the same, and the
-    /// second one needs [`Owner::second_ifb_name`].
+    /// The interface name is not hashed. So two interfaces of a container on one network would get the same ifb name,
+    /// and the second one needs [`Owner::second_ifb_name`].
     #[must_use]
     pub fn ifb_name(&self) -> String {
         format!("bwp{}", hex_of_sha512(&format!("{}{}", self.network, self.container), 12))
     }
 
-    /// The name of the ifb device for the second interface of a container on one network.
+    /// Returns the name of the ifb device for the second interface of a container on one network.
     #[must_use]
     pub fn second_ifb_name(&self) -> String {
         format!("bwp{}", hex_of_sha512(&format!("{}\n{}\n{}", self.network, self.container, self.ifname), 12))
     }
 
-    /// The MAC address of the ifb device. It shows which interface the device belongs to.
+    /// Returns the MAC address of the ifb device. It shows which interface the device belongs to.
     ///
-    /// The name does not, because another interface of the container may have it. The alias is missing if ADD was
-    /// killed.
+    /// The device's name cannot show that, because it is the same for all of the container's interfaces in the network.
+    /// Nor can the alias, which is missing if ADD was killed.
     #[must_use]
     pub fn ifb_mac(&self) -> Mac {
         Mac::local(hash(&format!("ifb\n{}\n{}\n{}", self.network, self.container, self.ifname)))
     }
 
-    /// The temporary name of a link in the sandbox that cannot be created with its final name
+    /// Returns the temporary name of a link in the sandbox that cannot be created with its final name
     /// ([`LinkSpec::temporary_name`](crate::LinkSpec::temporary_name)).
     #[must_use]
     pub fn temporary_link(&self) -> String {
         self.host_link().replacen("veth", "cnm.", 1)
     }
 
-    /// The metric of this attachment's routes that are not deleted with its link: the host's (`hostAccess` of macvlan),
-    /// and those of type `unreachable`. DEL finds the routes by it.
+    /// Returns the metric by which DEL finds this attachment's routes that do not disappear with its link: host routes
+    /// (macvlan's `hostAccess`) and `unreachable` routes.
     ///
     /// It is at least 2^30, which the kernel and administrators do not use. With 200 attachments to a network, the
-    /// probability that two have the same is about 1 in 50,000.
+    /// probability that two have the same metric is about 1 in 50,000.
     #[must_use]
     pub fn route_metric(&self) -> u32 {
         u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRICS
     }
 
-    /// Whether a metric is [`Owner::route_metric`] of some attachment.
+    /// Returns whether a metric is [`Owner::route_metric`] of some attachment.
     #[must_use]
     pub const fn is_route_metric(metric: u32) -> bool {
         metric >> 30 == ROUTE_METRICS >> 30
     }
 
-    /// The tag in the firewall rules and link aliases of this attachment.
+    /// Returns the tag in the firewall rules and link aliases of this attachment.
     #[must_use]
     pub fn tag(&self) -> OwnerTag {
         OwnerTag {
@@ -145,18 +145,18 @@ impl Owner {
         }
     }
 
-    /// The comment of a firewall rule or element: the tag, then the names for people, at most 128 bytes.
+    /// Returns the comment of a firewall rule or element: the tag, then the human-readable names, at most 128 bytes.
     ///
-    /// The reference plugins write the same text for masquerading with nftables. So our DEL deletes their rules, and
-    /// theirs ours.
+    /// The reference plugins write the same text for masquerading with nftables. So cnm's DEL deletes their rules, and
+    /// vice versa.
     #[must_use]
     pub fn comment(&self) -> String {
         let text = format!("{}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
         cut(text.replace('"', ""), 128)
     }
 
-    /// The comment of a firewall element that all attachments of a container may have: the tag, 16 digits of a hash of
-    /// the container id, then the names for people.
+    /// Returns the comment of a firewall element that all attachments of a container may have: the tag, 16 digits of a
+    /// hash of the container id, then the human-readable names.
     #[must_use]
     pub fn container_comment(&self) -> String {
         let container = OwnerTag::short_hash(&self.container);
@@ -165,16 +165,21 @@ impl Owner {
         cut(text.replace('"', ""), 128)
     }
 
-    /// The alias (`IFLA_IFALIAS`) of the attachment's link: the tag, the addresses, then the names, at most 255 bytes.
+    /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link: the tag, the addresses, then the names, at most 255
+    /// bytes.
     ///
-    /// DEL reads the addresses from it if the runtime does not pass prevResult, and [`Owner::of_alias`] the names.
+    /// DEL reads the addresses from the alias if the runtime does not pass prevResult. [`Owner::of_alias`] reads the
+    /// names.
     #[must_use]
     pub fn alias(&self, addresses: &[IpNet]) -> String {
         self.full_alias(addresses, None, &[])
     }
 
-    /// Like [`Owner::alias`], with the container's name at the end. After the tag, it lists the `foreign` links: those
-    /// of the network that another program has created. When one is deleted, nothing else says so.
+    /// Returns [`Owner::alias`] with two additions: the `foreign` links after the tag, and the container's `name` at
+    /// the end.
+    ///
+    /// Foreign links are links of the network that another program has created. Once such a link is deleted, this alias
+    /// is the only record that it was not cnm's.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -184,7 +189,8 @@ impl Owner {
             |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
         let mut text = alias(&list.join(","));
         if text.len() > ALIAS {
-            // DEL works without the addresses, but `cnm prune` must know the container.
+            // The alias is too long, so drop the addresses: DEL works without them, but `cnm prune` needs the container
+            // id.
             text = alias("?");
         }
         if let Some(name) = name {
@@ -193,8 +199,7 @@ impl Owner {
         cut(text, ALIAS)
     }
 
-    /// The attachment whose alias is that of [`Owner::alias`]. `None` for other aliases, and if the names were too
-    /// long.
+    /// Parses an alias made by [`Owner::alias`]. Returns `None` for other aliases, and if the names were truncated.
     #[must_use]
     pub fn of_alias(alias: &str) -> Option<Self> {
         let (_, names) = alias.split_once("] net: ")?;
@@ -204,40 +209,40 @@ impl Owner {
         (OwnerTag::read(alias) == Some(owner.tag())).then_some(owner)
     }
 
-    /// The alias (`IFLA_IFALIAS`) of a link that the endpoints of `network` share: `cnm network <hash> <name>`.
+    /// Returns the alias (`IFLA_IFALIAS`) of a link that the endpoints of `network` share: `cnm network <hash> <name>`.
     #[must_use]
     pub fn network_alias(network: &str) -> String {
         cut(format!("cnm network {} {network}", hex_of_sha512(network, 16)), ALIAS)
     }
 
-    /// The network's name in an alias that [`Owner::network_alias`] has made. `None` for other aliases, and if the name
-    /// was too long for it.
+    /// Returns the network's name in an alias that [`Owner::network_alias`] has made. `None` for other aliases, and if
+    /// the name was too long for it.
     #[must_use]
     pub fn network_of_alias(alias: &str) -> Option<&str> {
         let (_, network) = alias.strip_prefix("cnm network ")?.split_once(' ')?;
         (Self::network_alias(network) == alias).then_some(network)
     }
 
-    /// Whether [`Owner::network_alias`] has made `alias`, for any network.
+    /// Returns whether [`Owner::network_alias`] has made `alias`, for any network.
     #[must_use]
     pub fn is_network_alias(alias: &str) -> bool {
         alias.starts_with("cnm network ")
     }
 
-    /// The name of the iptables chain in which the reference plugins masquerade the container: `CNI-` and 24
+    /// Returns the name of the iptables chain in which the reference plugins masquerade the container: `CNI-` and 24
     /// hexadecimal digits.
     #[must_use]
     pub fn masquerade_chain(&self) -> String {
         format!("CNI-{}", hex_of_sha512(&format!("{}{}", self.network, self.container), 24))
     }
 
-    /// The comment of the reference plugins' iptables rules, quoted like Go's `%q`.
+    /// Returns the comment of the reference plugins' iptables rules, quoted like Go's `%q`.
     #[must_use]
     pub fn iptables_comment(&self) -> String {
         format!("name: {:?} id: {:?}", self.network, self.container)
     }
 
-    /// The container of an [`Owner::iptables_comment`]. That has no interface name.
+    /// Parses an [`Owner::iptables_comment`]. The comment has no interface name, so the owner's `ifname` is empty.
     #[must_use]
     pub fn of_iptables_comment(comment: &str) -> Option<Self> {
         let (network, container) = comment.strip_prefix("name: \"")?.strip_suffix('"')?.split_once("\" id: \"")?;
@@ -245,7 +250,7 @@ impl Owner {
     }
 }
 
-/// Cuts a string to `most` bytes or a few less, because a character is never cut.
+/// Truncates a string to at most `most` bytes, at a character boundary.
 pub(crate) fn cut(mut text: String, most: usize) -> String {
     if text.len() > most {
         let end = (0..=most).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
@@ -289,31 +294,31 @@ impl OwnerTag {
         (comment.get(33..34) == Some(" ") && digits.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(digits)
     }
 
-    /// The tag of objects that the endpoints of `network` share.
+    /// Returns the tag of objects that the endpoints of `network` share.
     #[must_use]
     pub fn shared(network: &str) -> Self {
         Self { network: hex_of_sha512(network, 16), endpoint: "0".repeat(16) }
     }
 
-    /// The comment of a firewall rule or element that the endpoints of `network` share.
+    /// Returns the comment of a firewall rule or element that the endpoints of `network` share.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
         cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), 128)
     }
 
-    /// The comment of a firewall rule that the endpoints of `network` share, with a hash of the text `of`.
+    /// Returns the comment of a firewall rule that the endpoints of `network` share, with a hash of the text `of`.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), 128)
     }
 
-    /// The first 16 hexadecimal digits of the SHA-512 hash of a string.
+    /// Returns the first 16 hexadecimal digits of the SHA-512 hash of a string.
     #[must_use]
     pub fn short_hash(text: &str) -> String {
         hex_of_sha512(text, 16)
     }
 
-    /// The hash of a network's name, to compare with [`OwnerTag::network`].
+    /// Returns the hash of a network's name, to compare with [`OwnerTag::network`].
     #[must_use]
     pub fn network_hash(network: &str) -> String {
         hex_of_sha512(network, 16)

@@ -8,8 +8,8 @@ use crate::configuration::link_name;
 use crate::{Host, LinkKind, LinkSpec, Netns, Parent, SharedResource};
 
 impl Parent {
-    /// The parent that the configuration names: by `master`, as in the reference plugins, or by `parent`, as in Docker.
-    /// `None` if it names none.
+    /// Returns the parent that the configuration names: by `master`, as in the reference plugins, or by `parent`, as in
+    /// Docker. `None` if it names none.
     ///
     /// # Errors
     /// When the keys name different interfaces, or no interface can have the name.
@@ -24,7 +24,7 @@ impl Parent {
         Ok(name.map(|name| Self { name: name.to_owned(), netns }))
     }
 
-    /// The interface of the default route. It is the parent if the configuration names none.
+    /// Returns the interface of the default route. It is the parent if the configuration names none.
     ///
     /// # Errors
     /// When there is no default route.
@@ -36,7 +36,8 @@ impl Parent {
         }
     }
 
-    /// The VLAN interface that ADD creates if the parent does not exist. `None` unless the name has the form `eth0.10`.
+    /// Returns the VLAN interface that ADD creates if the parent does not exist. `None` unless the name has the form
+    /// `eth0.10`.
     #[must_use]
     pub fn as_vlan(&self) -> Option<LinkSpec> {
         let (parent, digits) = self.name.rsplit_once('.').filter(|(parent, _)| !parent.is_empty())?;
@@ -48,7 +49,7 @@ impl Parent {
         Some(LinkSpec { up: true, parent, ..LinkSpec::new(&self.name, LinkKind::Vlan { id }) })
     }
 
-    /// The parent as a shared resource of its network. `mtu` is the MTU of the endpoints' links.
+    /// Returns the parent as a shared resource of its network. `mtu` is the MTU of the endpoints' links.
     #[must_use]
     pub fn resource(&self, mtu: Option<u32>) -> SharedResource {
         SharedResource::Parent { netns: self.netns, name: self.name.clone(), mtu, created_as: self.as_vlan() }

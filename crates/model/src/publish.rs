@@ -10,28 +10,30 @@ use crate::{Backend, Family};
 /// The published ports of one address of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
-    /// The endpoint's address with its subnet's prefix length. Only ports that can have packets of its family are
-    /// published for it.
+    /// The endpoint's address with its subnet's prefix length. Ports whose `hostIP` has the other address family are
+    /// not published for this address.
     pub target: IpNet,
     /// Name of the host's interface by which the endpoint's packets enter the host; `None` if it is not known.
     pub device: Option<String>,
     /// The ports, in the order of the configuration.
     pub ports: Vec<PublishedPort>,
-    /// The endpoint has a default route by this network. If a container has published a port on several networks,
-    /// packets from outside go to the first one with a default route, because it answers there.
+    /// Whether the container has a default route through this network. If a container publishes a port on several
+    /// networks, packets from outside go to the first network with a default route, because the replies leave through
+    /// that network.
     pub has_default_route: bool,
     /// Which packets to the endpoint get the host's address as source.
     pub masquerade: Hairpin,
-    /// The firewall that has the rules.
+    /// The firewall backend in which the rules are created.
     pub backend: Backend,
     /// Further matches for the packets, in the syntax of `nft` or `iptables` (`conditionsV4`, `conditionsV6`).
     pub conditions: Vec<String>,
     /// How iptables rules mark the packets to be masqueraded. nftables needs no mark.
     pub mark: SetMark,
-    /// All hosts of the overlay publish the ports, and other containers of the network may have them, too.
+    /// Whether the ports are published on all hosts of the overlay (routing mesh). Several containers of the network
+    /// may then publish the same port.
     pub ingress: bool,
-    /// A port that another container has is no error: the endpoint gets it when that container is deleted. Ports with
-    /// `ingress` never wait.
+    /// Whether a host port that another container already uses is accepted instead of refused. This endpoint then takes
+    /// over the port when the other container is deleted. Does not apply with `ingress`.
     pub may_wait: bool,
 }
 
@@ -50,13 +52,13 @@ pub struct PublishedPort {
 }
 
 impl PublishedPort {
-    /// Whether the host's port accepts IPv6 packets (`family`), or IPv4 packets.
+    /// Returns whether the port is published for the address family `family`.
     #[must_use]
     pub fn is_of(&self, family: Family) -> bool {
         self.host.is_none_or(|host| Family::of(host) == family)
     }
 
-    /// The host's address, if the port is published for a single one.
+    /// Returns the host's address, if the port is published for a single one.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.host.filter(|host| !host.is_unspecified())
@@ -86,7 +88,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// `IPPROTO_*`.
+    /// Returns the IP protocol number (`IPPROTO_*`).
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {
@@ -96,7 +98,7 @@ impl Protocol {
         }
     }
 
-    /// The protocol for `IPPROTO_*`.
+    /// Returns the protocol for `IPPROTO_*`.
     #[must_use]
     pub const fn of_number(number: u8) -> Option<Self> {
         match number {
@@ -107,7 +109,7 @@ impl Protocol {
         }
     }
 
-    /// The name in configurations and firewall rules.
+    /// Returns the name in configurations and firewall rules.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -126,23 +128,25 @@ impl fmt::Display for Protocol {
 
 /// Which packets to a published port get the host's address as source.
 ///
-/// Without that, an endpoint answers a client of its own network directly. The client drops the answer, because it
-/// expects one from the host's address.
+/// Without this masquerading, an endpoint replies directly to a client in its own network. The client drops the reply,
+/// because it expects the reply from the host's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Hairpin {
-    /// None. The endpoint's network and the host's loopback address cannot use the port.
+    /// No packets are masqueraded. The port cannot be reached from the endpoint's own network or at the host's loopback
+    /// address.
     Off,
-    /// Packets from the endpoint's own network, also from the endpoint itself, and from the host's loopback address.
+    /// Masquerades packets from the endpoint's own network, also from the endpoint itself, and from the host's loopback
+    /// address.
     SameNetwork,
-    /// All packets.
+    /// Masquerades all packets to the port (`masqAll`).
     All,
 }
 
 /// How iptables rules mark the packets to be masqueraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetMark {
-    /// With this bit of the packet's mark (0 to 31), in the reference plugin's chains.
+    /// Sets this bit (0 to 31) of the packet mark, in the reference plugin's chains.
     Bit(u8),
-    /// By a chain of another program, which also masquerades them (`externalSetMarkChain`).
+    /// Jumps to this chain of another program, which marks and masquerades the packets (`externalSetMarkChain`).
     Chain(String),
 }

@@ -10,39 +10,39 @@ use crate::{
 /// An object of the host that the endpoints of a network share. ADD creates it if it is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SharedResource {
-    /// A link.
+    /// A link that cnm creates, for example a bridge.
     Link(LinkSpec),
-    /// A link that the administrator has created: a bridge with a LAN behind it, or a VRF. Nothing changes or deletes
-    /// it.
+    /// A link that the administrator has created: a bridge to a LAN, or a VRF. cnm never changes or deletes it.
     Unmanaged {
-        /// Its name.
+        /// Name of the link.
         name: String,
-        /// Its `IFLA_INFO_KIND`.
+        /// The kind that the link must have (`IFLA_INFO_KIND`).
         kind: &'static str,
     },
     /// The parent interface of the endpoints' links (macvlan, ipvlan). It usually exists before the first ADD.
     Parent {
-        /// Its network namespace.
+        /// The network namespace that contains the parent.
         netns: Netns,
-        /// Its name.
+        /// Name of the parent interface.
         name: String,
-        /// The MTU of the endpoints' links, bytes. That of the parent must not be smaller.
+        /// The MTU of the endpoints' links, in bytes. The parent's MTU must be at least as large.
         mtu: Option<u32>,
-        /// How ADD creates it if it does not exist. Such a parent is deleted when no link uses it any more.
+        /// The link that ADD creates if the parent does not exist. A parent created this way is deleted when no link
+        /// uses it any more.
         created_as: Option<LinkSpec>,
     },
     /// Flags of a bridge port.
     Port {
         /// Name of the port.
         link: String,
-        /// Its flags.
+        /// The flags that the port must have.
         flags: PortFlags,
     },
     /// VLANs of a bridge port.
     Vlans {
         /// Name of the port.
         link: String,
-        /// Its VLANs.
+        /// The VLANs that the port must have.
         vlans: Vec<VlanRange>,
         /// Keep the default VLAN of the bridge (`vlan_default_pvid`, usually 1), which the kernel has added.
         keep_default: bool,
@@ -51,12 +51,12 @@ pub enum SharedResource {
     Address {
         /// Name of the link.
         link: String,
-        /// The address.
+        /// The address that the link must have.
         address: Address,
-        /// If the link has another address of the same family, delete that instead of returning an error.
+        /// Whether to replace another address of the same family on the link. Otherwise such an address is an error.
         force: bool,
     },
-    /// A link is up.
+    /// A link must be up.
     Up {
         /// Name of the link.
         link: String,
@@ -65,7 +65,7 @@ pub enum SharedResource {
     Sysctl(Sysctl),
     /// The host forwards packets of one IP version (`net.ipv4.ip_forward`, `net.ipv6.conf.all.forwarding`).
     IpForwarding {
-        /// IPv6, not IPv4.
+        /// The address family to forward.
         family: Family,
     },
     /// A policy routing rule. It is deleted with the network's last endpoint.
@@ -76,7 +76,7 @@ pub enum SharedResource {
     Fdb {
         /// Name of the port.
         link: String,
-        /// The entries.
+        /// The FDB entries that the port must have.
         entries: Vec<FdbEntry>,
         /// Delete entries that flood to hosts which are not in `entries`.
         exact: bool,
@@ -85,7 +85,7 @@ pub enum SharedResource {
     Neighbours {
         /// Name of the link.
         link: String,
-        /// The neighbours.
+        /// The neighbour entries that the link must have.
         entries: Vec<Neighbour>,
     },
 }
@@ -103,14 +103,14 @@ pub enum Resource {
     Port {
         /// Name of the port.
         link: String,
-        /// Its flags.
+        /// The flags that the port must have.
         flags: PortFlags,
     },
     /// VLANs of a bridge port.
     Vlans {
         /// Name of the port.
         link: String,
-        /// Its VLANs.
+        /// The VLANs that the port must have.
         vlans: Vec<VlanRange>,
         /// Keep the default VLAN of the bridge (`vlan_default_pvid`, usually 1), which the kernel has added.
         keep_default: bool,
@@ -121,10 +121,10 @@ pub enum Resource {
         netns: Netns,
         /// Name of the link.
         link: String,
-        /// The address.
+        /// The address that the link must have.
         address: Address,
     },
-    /// A link is up.
+    /// A link must be up.
     Up {
         /// Network namespace of the link.
         netns: Netns,
@@ -144,9 +144,9 @@ pub enum Resource {
     },
     /// A route.
     Route {
-        /// Its network namespace.
+        /// Network namespace of the route.
         netns: Netns,
-        /// Name of the link that it leaves by.
+        /// Name of the route's outgoing link.
         link: String,
         /// The route. Its `link` index is filled in when it is sent.
         route: Route,
@@ -179,15 +179,15 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// The firewall intent; `None` for other resources.
+    /// Returns the firewall intent; `None` for other resources.
     #[must_use]
     pub const fn intent(&self) -> Option<&Intent> {
         if let Self::Firewall(intent) = self { Some(intent) } else { None }
     }
 }
 
-/// The static entries that a bridge has for an endpoint: in the forwarding table its MAC address, and in the neighbour
-/// table its IP addresses. A control plane reads them and tells the other hosts of an overlay.
+/// The static FDB entry (MAC address) and neighbour entries (IP addresses) that a bridge has for an endpoint. The
+/// control plane of an overlay reads them and advertises them to the other hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeEntries {
     /// Name of the bridge. It is also in [`Network::bridge_entries`](crate::Network), for DEL.
@@ -196,25 +196,26 @@ pub struct BridgeEntries {
     pub port: String,
     /// Name of the link in the sandbox that has the MAC address.
     pub link: String,
-    /// The IP addresses.
+    /// The endpoint's IP addresses.
     pub addresses: Vec<IpAddr>,
 }
 
 /// A sysctl.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sysctl {
-    /// Its network namespace.
+    /// The network namespace in which the sysctl is set.
     pub netns: Netns,
     /// Path below `/proc/sys/`, e.g. `net/ipv4/ip_forward`.
     pub key: String,
     /// The value, as text without newline.
     pub value: String,
-    /// Skip it if the kernel does not have it, for example without IPv6. Otherwise that is an error.
+    /// Whether to skip the sysctl if the kernel lacks it, for example without IPv6. Otherwise a missing sysctl is an
+    /// error.
     pub optional: bool,
 }
 
 impl Sysctl {
-    /// A sysctl that is skipped if the kernel does not have it.
+    /// Returns a sysctl that is skipped if the kernel does not have it.
     #[must_use]
     pub fn optional(netns: Netns, key: &str, value: &str) -> Self {
         Self { netns, key: key.to_owned(), value: value.to_owned(), optional: true }

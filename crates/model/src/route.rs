@@ -18,8 +18,8 @@ pub struct Address {
 }
 
 impl Address {
-    /// An address for which the kernel creates a route to the subnet. `nodad` skips duplicate address detection of
-    /// IPv6.
+    /// Returns an address for which the kernel creates a route to the subnet. `nodad` skips duplicate address detection
+    /// of IPv6.
     #[must_use]
     pub const fn new(net: IpNet, nodad: bool) -> Self {
         Self { net, nodad, noprefixroute: false }
@@ -37,7 +37,7 @@ pub struct Route {
     pub onlink: bool,
     /// Preferred source address (`src`); `None` leaves it to the kernel.
     pub source: Option<IpAddr>,
-    /// Index of the link that it leaves by. 0: the kernel refuses packets to the destination (type `unreachable`).
+    /// Index of the outgoing link. 0 means a route of type `unreachable`.
     pub link: u32,
     /// Metric; 0 leaves it to the kernel.
     pub priority: u32,
@@ -52,7 +52,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// A route with the kernel's defaults for everything else.
+    /// Returns a route with the kernel's defaults for everything else.
     #[must_use]
     pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
         Self {
@@ -69,28 +69,28 @@ impl Route {
         }
     }
 
-    /// Whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.
+    /// Returns whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.
     #[must_use]
     pub const fn has_default_metric(&self) -> bool {
         matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), 1024))
     }
 
-    /// A route of last resort, which refuses packets to a subnet while no other route leads there. Without it, the
-    /// default route would send them.
+    /// Returns a route of last resort: an `unreachable` route to `subnet` with a very high metric. While the real route
+    /// to the subnet is missing, it keeps packets from leaking through the default route.
     #[must_use]
     pub fn unreachable(network: &str, subnet: IpNet) -> Self {
         Self { priority: last_resort_metric(network), ..Self::new(subnet.trunc(), None) }
     }
 
-    /// Whether this is a route of last resort that belongs to a network.
+    /// Returns whether this is a route of last resort that belongs to a network.
     #[must_use]
     pub fn is_last_resort_of(&self, network: &str) -> bool {
         self.link == 0 && self.priority == last_resort_metric(network)
     }
 }
 
-/// The metric of a network's routes of last resort, by which they are found again. It is in the upper half of all
-/// metrics, behind those of the kernel and of administrators.
+/// Returns the metric that identifies a network's routes of last resort. It is at least 2^31, so routes of the kernel
+/// and of administrators take precedence.
 fn last_resort_metric(network: &str) -> u32 {
     network_group(network) | 1 << 31
 }

@@ -15,8 +15,8 @@ const MAIN: u32 = 254;
 
 /// Priority of the rules that let an internal network reach the host.
 ///
-/// The kernel tries rules in ascending order. The priorities of internal networks follow those of the kernel (0 and
-/// 1000). They come before those of VPN programs, which may route all packets (tailscale: 5210 to 5270).
+/// The kernel tries rules in ascending order. The rules of internal networks come after the kernel's rules (0 and
+/// 1000), and before the rules of VPN programs, which may route all packets (tailscale: 5210 to 5270).
 const TO_HOST: u32 = 1024;
 /// Priority of the rules that let an internal network reach its own subnets.
 const TO_SUBNET: u32 = 1025;
@@ -27,13 +27,13 @@ const TO_OTHERS: u32 = 1026;
 const FROM_TUNNEL_TO_HOST: u32 = 1027;
 /// Priority of the rules for packets that may enter a tunnel.
 const INTO_TUNNEL: u32 = 1028;
-/// Priority of the rules that drop all others.
+/// Priority of the rules that drop all other packets to and from a tunnel.
 const NOT_INTO_TUNNEL: u32 = 1029;
 
 /// A policy routing rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutingRule {
-    /// The kernel tries rules in ascending order.
+    /// The rule's priority. The kernel tries rules in ascending order.
     pub priority: u32,
     /// Name of the interface by which packets enter the host, empty for all interfaces. The kernel keeps the rule when
     /// the interface is deleted.
@@ -57,32 +57,34 @@ pub enum RuleAction {
 }
 
 impl RoutingRule {
-    /// The rules for an internal network whose packets enter the host by the interface `device`. The packets reach only
-    /// the host and `subnets`, the network's own. The host sends a packet back into the network if it was sent to a
-    /// published port.
+    /// Returns the rules that isolate an internal network whose packets enter the host by `device`. The packets may
+    /// reach only the host and the network's own `subnets`. The subnets are allowed because the host routes packets for
+    /// a published port back into the network.
     #[must_use]
     pub fn of_internal_network(network: &str, device: &str, subnets: &[IpNet]) -> Vec<Self> {
         let network = network_group(network);
         let rule = |priority, dst, action| Self { priority, iif: device.to_owned(), dst, action, network };
         let everywhere = [IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)];
         let everywhere = everywhere.map(|any| IpNet::new_assert(any, 0));
-        // The kernel has the same rule with priority 0, but on hosts with VRFs it is moved behind all others.
+        // Repeat the kernel's `lookup local` rule: it normally has priority 0, but hosts with VRFs move it after all
+        // other rules.
         let to_host = everywhere.iter().map(|all| rule(TO_HOST, *all, RuleAction::Lookup(LOCAL)));
         let to_subnets = subnets.iter().map(|subnet| rule(TO_SUBNET, subnet.trunc(), RuleAction::Lookup(MAIN)));
         let to_others = everywhere.iter().map(|all| rule(TO_OTHERS, *all, RuleAction::Prohibit));
         to_host.chain(to_subnets).chain(to_others).collect()
     }
 
-    /// The rules for a device that leads to other hosts, whose addresses are in `subnet`: only this host and the other
-    /// hosts send packets to them, and the other hosts reach nothing else.
+    /// Returns the rules that isolate the tunnel `device`, where `subnet` holds the tunnel addresses of the hosts. Only
+    /// this host and packets from the tunnel may reach `subnet`. Packets from the tunnel may reach only this host and
+    /// `subnet`.
     #[must_use]
     pub fn of_tunnels(device: &str, subnet: IpNet) -> Vec<Self> {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };
         let everywhere = IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0);
         vec![
-            // As for internal networks, the kernel's own rule may come later.
+            // Repeat the kernel's `lookup local` rule, because hosts with VRFs move it after all other rules.
             rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(LOCAL)),
-            // The kernel says that packets of the host itself come from lo.
+            // `iif lo` matches the packets that the host itself sends.
             rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(MAIN)),
             rule(INTO_TUNNEL, device, subnet, RuleAction::Lookup(MAIN)),
             rule(NOT_INTO_TUNNEL, "", subnet, RuleAction::Prohibit),
@@ -90,14 +92,14 @@ impl RoutingRule {
         ]
     }
 
-    /// Whether the rule is one of [`RoutingRule::of_internal_network`] for `network`.
+    /// Returns whether the rule is one of [`RoutingRule::of_internal_network`] for `network`.
     #[must_use]
     pub fn belongs_to(&self, network: &str) -> bool {
         self.network == network_group(network)
     }
 }
 
-/// As `ip rule` prints it: `iif cni0 to 10.1.2.0/24 lookup 254`.
+/// Prints the rule like `ip rule`: `iif cni0 to 10.1.2.0/24 lookup 254`.
 impl fmt::Display for RoutingRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.iif.is_empty() {

@@ -1,5 +1,5 @@
-//! For whom the firewall has rules. They are stale if that user does not exist, for example after they were loaded from
-//! a file.
+//! The owners of firewall rules: networks, endpoints, containers and subnets. Rules are stale if their owner does not
+//! exist, for example after a saved ruleset was restored.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,47 +8,49 @@ use ipnet::IpNet;
 
 use crate::{Owner, OwnerTag};
 
-/// A user of firewall rules, and where the rules expect it.
+/// The owner of some firewall rules, with the interface and address at which the rules expect it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RuleOwner {
-    /// Who it is.
+    /// The network, endpoint, container or subnet that owns the rules.
     pub id: RuleOwnerId,
-    /// The host's interface that leads to it, if the rules name one.
+    /// The host's interface that leads to the owner, if the rules name one.
     pub device: Option<String>,
-    /// Its address, if the rules name one.
+    /// The owner's address, if the rules name one.
     pub address: Option<IpAddr>,
-    /// The rules are certainly those of cnm, and the host had an interface that leads to the user. Otherwise it takes
-    /// more to call them stale: most rules in iptables are equal to those of the reference plugins.
+    /// Whether cnm has certainly created the rules, and the host had an interface that led to the owner. If not, more
+    /// evidence is needed before the rules count as stale: most of cnm's iptables rules look like the reference
+    /// plugins' rules.
     pub is_traceable: bool,
 }
 
-/// What firewall rules say about their user.
+/// The identity of a rule's owner, as far as the rule records it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RuleOwnerId {
     /// All endpoints of the network with this name.
     Network(String),
     /// One endpoint.
     Endpoint {
-        /// Its tag.
+        /// The tag in the comments of the endpoint's rules.
         tag: OwnerTag,
-        /// The name of its network. The end of a long one is missing.
+        /// The name of the endpoint's network. A long name is truncated.
         network: String,
     },
     /// A container in a network, with any interface name.
     Container(Owner),
-    /// The endpoints in a subnet. Nothing records which network needs its accept rules.
+    /// The endpoints in a subnet, for accept rules that have no record of the network that needs them.
     Subnet {
-        /// The subnet.
+        /// The subnet that the rules accept.
         subnet: IpNet,
         /// The comment of the rules.
         comment: String,
-        /// The subnet has other accept rules, which are recorded.
+        /// Whether the subnet also has accept rules whose network is recorded, which replace these rules.
         is_replaced: bool,
     },
 }
 
 impl RuleOwner {
-    /// The user whose comment begins with an [`OwnerTag`]. `device` may be empty.
+    /// Reads the owner from a rule comment that begins with an [`OwnerTag`]. `device` is empty if the rule names no
+    /// interface.
     #[must_use]
     pub fn of_comment(comment: &str, device: &str, address: Option<IpAddr>) -> Option<Self> {
         let tag = OwnerTag::read(comment)?;
@@ -65,7 +67,7 @@ impl RuleOwner {
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// A container that has a chain in the table `nat` of iptables.
+    /// Returns a container that has a chain in the table `nat` of iptables.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr, is_traceable: bool) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable }
@@ -73,7 +75,7 @@ impl RuleOwner {
 }
 
 impl RuleOwnerId {
-    /// The name of its network, if that is known.
+    /// Returns the name of the owner's network, if it is known.
     #[must_use]
     pub fn network(&self) -> Option<&str> {
         match self {

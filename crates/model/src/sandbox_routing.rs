@@ -12,23 +12,23 @@ use crate::{Address, Route};
 pub struct SourceRouting {
     /// Name of the link.
     pub link: String,
-    /// Its addresses.
+    /// The link's addresses, with their gateways.
     pub sources: Vec<Source>,
-    /// The routing table of all addresses. Its routes are not changed. `None`: each address gets an unused table, into
-    /// which the routes of the link are moved.
+    /// The routing table to use for all of the link's addresses; its routes are not changed. With `None`, each address
+    /// gets an unused table, and the link's routes are moved into it.
     pub table: Option<u32>,
     /// The routes that stay in the table `main`, too.
     pub kept: KeptRoutes,
 }
 
-/// The routes of a link that stay in the table `main`, although packets from the link's addresses do not use it.
+/// Which routes of a link stay in the table `main` when source-based routing gives the link a table of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeptRoutes {
-    /// None: connections that the container opens leave by other links.
+    /// No routes stay, so connections that the container opens leave by other links.
     Nothing,
-    /// Those to the subnets of the link.
+    /// Only the routes to the link's subnets stay.
     Subnets,
-    /// All.
+    /// All of the link's routes stay.
     All,
 }
 
@@ -45,7 +45,7 @@ pub struct Source {
 /// lookup 100`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SourceRule {
-    /// The address.
+    /// The source address that the rule matches.
     pub source: IpAddr,
     /// The routing table.
     pub table: u32,
@@ -62,12 +62,12 @@ impl fmt::Display for SourceRule {
 pub struct VrfPort {
     /// Name of the VRF. It is created if it does not exist.
     pub vrf: String,
-    /// Its routing table; `None` is that of the existing VRF, or an unused one.
+    /// The VRF's routing table. With `None`, an existing VRF keeps its table, and a new VRF gets an unused table.
     pub table: Option<u32>,
     /// Name of the link.
     pub link: String,
-    /// The addresses of the link. The kernel may delete those of IPv6 when the link joins the VRF.
+    /// The addresses of the link. The kernel may delete the IPv6 addresses when the link joins the VRF.
     pub addresses: Vec<Address>,
-    /// The routes by the link. The kernel deletes them when the link joins the VRF.
+    /// The routes through the link. The kernel deletes them when the link joins the VRF.
     pub routes: Vec<Route>,
 }

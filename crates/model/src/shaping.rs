@@ -1,7 +1,7 @@
 //! Limits for the traffic between a sandbox and the host, and the kernel's queueing disciplines that enforce them.
 //!
-//! The numbers are those of the reference plugin `bandwidth`. So CHECK accepts what the reference plugin has created,
-//! and vice versa.
+//! Handles and parameters are the same as in the reference plugin `bandwidth`. So CHECK accepts what the reference
+//! plugin has created, and vice versa.
 
 use std::fmt;
 
@@ -15,12 +15,11 @@ const TICKS_IN_8_US: u64 = 125;
 const TICKS_PER_SECOND: u64 = 15_625_000;
 /// The longest burst, in ticks, of kernels that store it as 32 bits of nanoseconds.
 const LONGEST_BUFFER: u32 = u32::MAX >> 6;
-/// The burst that container runtimes set if the user has set none: 2^32 - 1 bits, from the library go-cni. Here in
-/// bytes.
+/// The burst, in bytes, that container runtimes pass if the user has set none. The library go-cni uses 2^32 - 1 bits.
 const UNSET_BURST: u32 = u32::MAX / 8;
-/// The largest packet before segmentation, 64 KiB. A bucket that holds less does not let it pass.
+/// The largest packet before segmentation (GSO), 64 KiB. A smaller token bucket would never let such a packet pass.
 const LARGEST_PACKET: u64 = 65_536;
-/// A packet may wait 1/40 second (25 ms) longer than a burst takes, as in the reference plugin.
+/// The queue holds the burst plus the traffic of 1/40 second (25 ms of latency), as in the reference plugin.
 const WAITS_PER_SECOND: u64 = 40;
 /// The rate of the class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
@@ -32,21 +31,21 @@ pub const LIMITED_CLASS: u16 = 0x30;
 /// A limit as configurations have it: an average rate, and a burst that may exceed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
-    /// Bytes per second, not 0.
+    /// The average rate in bytes per second, never 0.
     pub rate: u64,
-    /// Bytes.
+    /// The burst size in bytes.
     pub burst: u32,
 }
 
 impl RateLimit {
-    /// Computes the parameters of the token bucket for the kernel. They are those of the reference plugin, with two
-    /// exceptions.
+    /// Computes the parameters of the token bucket for the kernel. They are the same as in the reference plugin, with
+    /// two exceptions.
     ///
-    /// If the user has set no burst, it is what passes in one second. The reference plugin takes half a gigabyte, and
-    /// queues as much, so a packet can wait for minutes.
+    /// If the user has set no burst, the burst is one second of traffic. The reference plugin takes half a gigabyte,
+    /// and queues as much, so a packet can wait for minutes.
     ///
-    /// If the burst takes more than 32 bits of ticks, the reference plugin's number overflows and may be almost 0. Here
-    /// it is the largest possible one then.
+    /// If the burst takes more than 32 bits of ticks, the reference plugin's number overflows and may be almost 0. cnm
+    /// uses the largest possible value in that case.
     #[must_use]
     pub fn bucket(self) -> TokenBucket {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);
@@ -59,7 +58,7 @@ impl RateLimit {
         bucket
     }
 
-    /// The parameters that the reference plugin computes. It computes in 32 bits, so this does, too.
+    /// Returns the parameters that the reference plugin computes. It computes in 32 bits, so this does, too.
     fn reference_bucket(self) -> TokenBucket {
         let microseconds = self.microseconds() as u32;
         let buffer = (u64::from(microseconds) * TICKS_IN_8_US / 8) as u32;
@@ -67,23 +66,23 @@ impl RateLimit {
         TokenBucket { rate: self.rate, limit, buffer }
     }
 
-    /// How long a burst takes at the average rate, in microseconds.
+    /// Returns how long a burst takes at the average rate, in microseconds.
     fn microseconds(self) -> u64 {
         u64::from(self.burst) * 1_000_000 / self.rate.max(1)
     }
 
-    /// Whether a burst takes more than 32 bits of ticks.
+    /// Returns whether a burst takes more than 32 bits of ticks.
     fn overflows(self) -> bool {
         self.microseconds().saturating_mul(TICKS_IN_8_US) / 8 > u32::MAX.into()
     }
 
-    /// Whether the token bucket holds at least one byte. The kernel refuses it otherwise.
+    /// Returns whether the token bucket holds at least one byte. The kernel refuses it otherwise.
     #[must_use]
     pub fn passes_anything(self) -> bool {
         self.rate.saturating_mul(u64::from(self.bucket().buffer)) >= TICKS_PER_SECOND
     }
 
-    /// Compares the token bucket `have` with this limit. It may have our parameters or those of the reference plugin.
+    /// Compares the token bucket `have` with this limit. Both cnm's parameters and the reference plugin's are accepted.
     ///
     /// # Errors
     /// The first difference, as the end of a sentence.
@@ -106,7 +105,7 @@ impl RateLimit {
 /// The parameters of a token bucket (queueing discipline tbf).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenBucket {
-    /// Bytes per second.
+    /// The rate in bytes per second.
     pub rate: u64,
     /// Bytes that may wait in the queue.
     pub limit: u32,
@@ -121,15 +120,15 @@ pub enum LimitedTraffic {
     /// All traffic.
     #[default]
     All,
-    /// All traffic except that with these subnets (`unshapedSubnets`).
+    /// All traffic except to and from these subnets (`unshapedSubnets`).
     Except(Vec<IpNet>),
-    /// Only the traffic with these subnets (`shapedSubnets`).
+    /// Only the traffic to and from these subnets (`shapedSubnets`).
     Only(Vec<IpNet>),
 }
 
 impl LimitedTraffic {
-    /// Minor number of the default class, the subnets, and minor number of the class for traffic with them. `None` if
-    /// all traffic is limited: that needs no classes.
+    /// Returns how htb classifies the traffic: (default class, subnets, class for these subnets), with classes as minor
+    /// numbers. Returns `None` if all traffic is limited, which needs no classes.
     #[must_use]
     pub fn classes(&self) -> Option<(u16, &[IpNet], u16)> {
         match self {
@@ -167,9 +166,9 @@ pub enum PacketAddress {
 /// A class of the queueing discipline htb.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HtbClass {
-    /// Its minor number.
+    /// The minor number of the class id.
     pub minor: u16,
-    /// Bytes per second.
+    /// The rate of the class in bytes per second.
     pub rate: u64,
     /// How long the largest burst takes, in ticks; 0 leaves it to the kernel.
     pub buffer: u32,
@@ -178,9 +177,9 @@ pub struct HtbClass {
 /// A u32 filter that puts packets into a class by their source or destination address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubnetFilter {
-    /// The subnet of the address.
+    /// The subnet that the filter matches.
     pub subnet: IpNet,
-    /// The address that is compared.
+    /// Whether the filter matches the source or the destination address.
     pub address: PacketAddress,
     /// Minor number of the class.
     pub class: u16,
@@ -217,7 +216,7 @@ pub enum QdiscChange {
     DeleteIngress,
 }
 
-/// Verb and object, as in error messages. The name of the link follows.
+/// Prints the change for error messages, for example `create qdisc htb`. The caller appends the link's name.
 impl fmt::Display for QdiscChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -249,7 +248,7 @@ pub struct Qdiscs {
 /// The root queueing discipline of a link.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum RootQdisc {
-    /// The one that the kernel creates for every link.
+    /// The default qdisc, which the kernel creates for every link.
     #[default]
     Default,
     /// A tbf with the handle `1:`.
@@ -258,24 +257,24 @@ pub enum RootQdisc {
     Htb {
         /// Minor number of the class for packets that match no filter.
         default: u16,
-        /// Its classes, sorted by minor number.
+        /// The htb's classes, sorted by minor number.
         classes: Vec<HtbClass>,
-        /// Its filters, in the order in which the kernel tries them.
+        /// The htb's filters, in the order in which the kernel tries them.
         filters: Vec<SubnetFilter>,
     },
-    /// One that we have not created: its kind and handle, as `tc` prints them.
+    /// A qdisc that cnm has not created: its kind and handle, as `tc` prints them.
     Other(String),
 }
 
 /// The ingress queueing discipline of a link, with its filters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IngressQdisc {
-    /// `ingress` or `clsact`.
+    /// The kind of qdisc: `ingress` or `clsact`.
     pub kind: String,
     /// Index of the link to which all packets are redirected; 0 if that link was deleted. `None` if they are not
     /// redirected.
     pub redirect: Option<u32>,
-    /// Number of other filters.
+    /// The number of filters besides the redirect.
     pub others: usize,
 }
 
@@ -283,7 +282,7 @@ pub struct IngressQdisc {
 mod tests {
     use super::*;
 
-    /// The expected numbers are those that Debian's `bandwidth` plugin sends to the kernel.
+    /// The expected numbers are what Debian's `bandwidth` plugin sends to the kernel.
     #[test]
     fn buckets_are_those_of_the_reference_plugin() {
         for (rate, burst, limit, buffer) in [
@@ -297,8 +296,8 @@ mod tests {
         }
     }
 
-    /// With 10 Mbit/s. containerd (go-cni) sets a burst of 2^32 - 1 bits if the user has set none, and CRI-O one of
-    /// (2^32 - 1) * 8 - 1 bits.
+    /// The rate is 10 Mbit/s. containerd (go-cni) sets a burst of 2^32 - 1 bits if the user has set none, and CRI-O one
+    /// of (2^32 - 1) * 8 - 1 bits.
     #[test]
     fn an_unset_burst_is_what_passes_in_one_second() {
         let go_cni = RateLimit { rate: 1_250_000, burst: 536_870_911 };

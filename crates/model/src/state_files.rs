@@ -4,29 +4,20 @@ use crate::KernelError;
 
 /// Files for state that cannot be stored in the kernel: `tuning` saves the previous settings of a link in one.
 ///
-/// Reading a file never returns a part of its new content.
+/// Writes are atomic: a reader never sees a partly written file.
 pub trait StateFiles {
     /// Reads a file; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// When it cannot be read.
     fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError>;
 
     /// Writes a file, and creates its directory if that is missing.
     ///
     /// # Errors
-    /// When it cannot be written. The previous file still exists then.
+    /// If writing fails, the previous file stays intact.
     fn write(&mut self, directory: &str, name: &str, text: &str) -> Result<(), KernelError>;
 
-    /// Deletes a file. A file that does not exist is no error.
-    ///
-    /// # Errors
-    /// When it cannot be deleted.
+    /// Deletes a file. A file that does not exist is not an error.
     fn remove(&mut self, directory: &str, name: &str) -> Result<(), KernelError>;
 
-    /// The names of all files in a directory. Empty if the directory does not exist.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
+    /// Returns the names of all files in a directory. Empty if the directory does not exist.
     fn list(&mut self, directory: &str) -> Result<Vec<String>, KernelError>;
 }

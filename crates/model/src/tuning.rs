@@ -7,9 +7,9 @@ use cni::json::{Json, Node};
 
 use crate::{Change, Link, LinkName, Mac, Owner, OwnerTag};
 
-/// The key of the file that has the owner's tag.
+/// The JSON key under which the file of saved settings stores the owner's tag.
 const TAG: &str = "cnm";
-/// The longest file name that Linux allows (`NAME_MAX`), bytes.
+/// The longest file name that Linux allows (`NAME_MAX`), in bytes.
 const LONGEST_NAME: usize = 255;
 
 /// Sysctls of a sandbox, and settings of its link.
@@ -25,29 +25,29 @@ pub struct Tuning {
     pub directory: String,
 }
 
-/// Settings of a link. Those that are `None` are not changed.
+/// Settings of a link. A setting that is `None` is not changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Attributes {
     /// MAC address.
     pub mac: Option<Mac>,
-    /// MTU, bytes.
+    /// MTU, in bytes.
     pub mtu: Option<u32>,
     /// `IFF_PROMISC`.
     pub promisc: Option<bool>,
     /// `IFF_ALLMULTI`.
     pub allmulti: Option<bool>,
-    /// `IFLA_TXQLEN`: length of the transmit queue, packets.
+    /// `IFLA_TXQLEN`: length of the transmit queue, in packets.
     pub txqlen: Option<u32>,
 }
 
 impl Attributes {
-    /// Whether all settings are `None`.
+    /// Returns whether all settings are `None`.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The values that `link` has now for the settings that are not `None` here.
+    /// Returns the current values of `link` for the settings that `self` sets. The other settings are `None`.
     #[must_use]
     pub fn of(&self, link: &Link) -> Self {
         Self {
@@ -59,7 +59,7 @@ impl Attributes {
         }
     }
 
-    /// These settings. Where one is `None`, that of `other` is taken.
+    /// Returns these settings, with each `None` filled in from `other`.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self {
@@ -71,8 +71,8 @@ impl Attributes {
         }
     }
 
-    /// The changes that give `link` these settings, in the order of the reference plugin. Settings that it has already
-    /// are left out.
+    /// Returns the changes that give `link` these settings, in the order of the reference plugin. Settings that it has
+    /// already are left out.
     #[must_use]
     pub fn changes(&self, link: &Link) -> Vec<Change> {
         let name = || LinkName::Index(link.index);
@@ -96,14 +96,15 @@ pub struct SavedAttributes {
 }
 
 impl SavedAttributes {
-    /// The name of the file, as in the reference plugin. If that would be too long, it is made from the owner's tag.
+    /// Returns the name of the file, as in the reference plugin. If that would be too long, it is made from the owner's
+    /// tag.
     #[must_use]
     pub fn file_name(owner: &Owner) -> String {
         let name = format!("{}_{}.json", owner.container, owner.ifname);
         if name.len() <= LONGEST_NAME { name } else { format!("{}.json", owner.tag()) }
     }
 
-    /// The content of the file.
+    /// Serializes the saved settings in the reference plugin's file format.
     #[must_use]
     pub fn to_json(&self) -> String {
         let Attributes { mac, mtu, promisc, allmulti, txqlen } = self.attributes;
@@ -117,7 +118,7 @@ impl SavedAttributes {
         format!("{{\n{}\n}}", lines.join(",\n"))
     }
 
-    /// Parses the content of the file.
+    /// Parses a file of saved settings.
     ///
     /// # Errors
     /// When it is not valid JSON, or a key has the wrong type.

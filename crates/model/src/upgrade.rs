@@ -1,12 +1,13 @@
-//! Marks the firewall objects that were taken over from the releases 6580995 and 1d1cf5d.
+//! Marks the firewall objects that were taken over from the releases 0.1.0-alpha and 0.1.0-beta.
 
 use crate::owner::{OwnerTag, cut};
 
-/// The words behind the tag in the comment of such an object. They are a format: 22bfaad writes them, too.
+/// The marker after the tag in the comment of an object from an earlier release. Do not change the words: 0.1.0 writes
+/// them, too.
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
-    /// The comment of an object that is taken over, from the comment that it had.
+    /// Returns `comment` with the marker for objects from an earlier release inserted after its tag.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(33) {
@@ -15,7 +16,7 @@ impl OwnerTag {
         }
     }
 
-    /// Whether [`OwnerTag::outdated_comment`] has made the comment.
+    /// Returns whether [`OwnerTag::outdated_comment`] has made the comment.
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
         comment.get(33..).is_some_and(|rest| rest.starts_with(OUTDATED))

@@ -13,7 +13,7 @@ pub struct PortFlags {
     pub suppress: bool,
     /// `IFLA_BRPORT_LEARNING` is off: only static entries say which MAC address is behind the port.
     pub no_learning: bool,
-    /// Which frames without a known destination leave by it.
+    /// Which frames without a known destination the bridge floods to this port.
     pub flood: Flood,
 }
 
@@ -25,7 +25,7 @@ pub enum Flood {
     All,
     /// Broadcasts and multicasts, but no frames to an unknown unicast address.
     Multicast,
-    /// None.
+    /// No frames are flooded to the port.
     Nothing,
 }
 
@@ -45,22 +45,23 @@ impl fmt::Display for PortFlags {
 /// VLANs of a bridge port, `first..=last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VlanRange {
-    /// 1 to 4094.
+    /// First VLAN id of the range, 1 to 4094.
     pub first: u16,
-    /// 1 to 4094, not below `first`.
+    /// Last VLAN id of the range, from `first` to 4094.
     pub last: u16,
-    /// Untagged frames belong to it (`BRIDGE_VLAN_INFO_PVID` and `…_UNTAGGED`).
+    /// Whether this is the port's native VLAN, which carries untagged frames (`BRIDGE_VLAN_INFO_PVID` and
+    /// `…_UNTAGGED`).
     pub native: bool,
 }
 
 /// One VLAN of a bridge port as the kernel shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortVlan {
-    /// 1 to 4094.
+    /// VLAN id, 1 to 4094.
     pub id: u16,
-    /// Untagged frames that come in belong to it (`BRIDGE_VLAN_INFO_PVID`).
+    /// Whether incoming untagged frames belong to this VLAN (`BRIDGE_VLAN_INFO_PVID`).
     pub pvid: bool,
-    /// Its frames leave without a tag (`BRIDGE_VLAN_INFO_UNTAGGED`).
+    /// Whether this VLAN's frames leave without a tag (`BRIDGE_VLAN_INFO_UNTAGGED`).
     pub untagged: bool,
 }
 

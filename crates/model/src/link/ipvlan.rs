@@ -16,19 +16,19 @@ pub enum IpvlanMode {
 impl IpvlanMode {
     const ALL: [Self; 3] = [Self::L2, Self::L3, Self::L3s];
 
-    /// `IPVLAN_MODE_*`.
+    /// Returns the kernel's `IPVLAN_MODE_*` value for this mode.
     #[must_use]
     pub const fn number(self) -> u16 {
         self as u16
     }
 
-    /// The mode for `IPVLAN_MODE_*`.
+    /// Returns the mode for `IPVLAN_MODE_*`.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.number() == number)
     }
 
-    /// The name in configurations and in `ip link`.
+    /// Returns the name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ impl FromStr for IpvlanMode {
     }
 }
 
-/// Whether the links on one parent exchange packets. The kernel has `IPVLAN_F_*` for the last two.
+/// How ipvlan links on the same parent reach each other (`IFLA_IPVLAN_FLAGS`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IpvlanFlag {
     /// The links reach each other directly.
@@ -61,19 +61,19 @@ pub enum IpvlanFlag {
 impl IpvlanFlag {
     const ALL: [Self; 3] = [Self::Bridge, Self::Private, Self::Vepa];
 
-    /// `IPVLAN_F_*`, or 0.
+    /// Returns the kernel's `IPVLAN_F_*` value for this flag; 0 for `Bridge`.
     #[must_use]
     pub const fn number(self) -> u16 {
         self as u16
     }
 
-    /// The flag for `IPVLAN_F_*`.
+    /// Returns the flag for `IPVLAN_F_*`.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|flag| flag.number() == number)
     }
 
-    /// The name in configurations and in `ip link`.
+    /// Returns the name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -7,7 +7,7 @@ use super::{IpvlanFlag, IpvlanMode, MacvlanMode, Tap, Vxlan};
 pub enum LinkKind {
     /// A Linux bridge.
     Bridge {
-        /// `IFLA_BR_VLAN_FILTERING`.
+        /// Whether the bridge filters frames by VLAN (`IFLA_BR_VLAN_FILTERING`).
         vlan_filtering: bool,
     },
     /// One end of a veth pair.
@@ -22,8 +22,8 @@ pub enum LinkKind {
         mode: MacvlanMode,
         /// `IFLA_MACVLAN_BC_QUEUE_LEN`: broadcasts that may wait for delivery; `None` is the kernel's default, 1000.
         broadcast_queue: Option<u32>,
-        /// `IFLA_MACVLAN_BC_CUTOFF`: a multicast address with more receivers is delivered later, from the queue. `None`
-        /// is the kernel's default, 1. With -1, no packet is queued.
+        /// `IFLA_MACVLAN_BC_CUTOFF`: multicasts with more receivers than this number go through the broadcast queue
+        /// instead of being delivered at once. `None` is the kernel's default, 1. With -1, no packet is queued.
         broadcast_cutoff: Option<i32>,
     },
     /// A link with IP addresses of its own and the MAC address of its parent.
@@ -35,21 +35,21 @@ pub enum LinkKind {
     },
     /// An IEEE 802.1Q VLAN of its parent.
     Vlan {
-        /// 0 to 4094.
+        /// VLAN id, 0 to 4094.
         id: u16,
     },
     /// A dummy: packets sent to it are dropped.
     Dummy,
     /// A link whose other end is a program, for example the network card of a virtual machine.
     Tap(Tap),
-    /// A master whose ports have a routing table of their own.
+    /// A VRF: a master device whose ports use a separate routing table.
     Vrf {
-        /// `IFLA_VRF_TABLE`.
+        /// The VRF's routing table (`IFLA_VRF_TABLE`).
         table: u32,
     },
     /// Any link of the host, for example a network card. It is moved into the sandbox instead of created.
     Moved {
-        /// Its name on the host. Empty if ADD does not need it.
+        /// The link's name on the host. Empty for commands other than ADD, which do not need the name.
         from: String,
     },
     /// A kind that no driver creates, by its `IFLA_INFO_KIND`. It is empty for hardware and the loopback device.
@@ -63,7 +63,7 @@ impl Default for LinkKind {
 }
 
 impl LinkKind {
-    /// `IFLA_INFO_KIND`.
+    /// Returns the kernel's name for this kind of link (`IFLA_INFO_KIND`).
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -82,8 +82,8 @@ impl LinkKind {
         }
     }
 
-    /// Compares the kind `have` of the link `name` with this one. Returns the first difference as the end of a
-    /// sentence: `has mode vepa, not bridge`.
+    /// Compares this wanted kind with `have`, the actual kind of the link `name`. Returns the first difference as the
+    /// end of a sentence: `has mode vepa, not bridge`.
     #[must_use]
     pub fn difference(&self, name: &str, have: &Self) -> Option<String> {
         match (self, have) {

@@ -20,19 +20,19 @@ pub enum MacvlanMode {
 impl MacvlanMode {
     const ALL: [Self; 5] = [Self::Private, Self::Vepa, Self::Bridge, Self::Passthru, Self::Source];
 
-    /// `MACVLAN_MODE_*`.
+    /// Returns the kernel's `MACVLAN_MODE_*` value for this mode.
     #[must_use]
     pub const fn number(self) -> u32 {
         self as u32
     }
 
-    /// The mode for `MACVLAN_MODE_*`.
+    /// Returns the mode for `MACVLAN_MODE_*`.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.number() == number)
     }
 
-    /// The name in configurations and in `ip link`.
+    /// Returns the name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

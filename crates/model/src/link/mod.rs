@@ -25,50 +25,50 @@ pub use vxlan::Vxlan;
 pub struct LinkSpec {
     /// Name in its network namespace, at most 15 bytes.
     pub name: String,
-    /// What it is.
+    /// The kind of link, with the settings of that kind.
     pub kind: LinkKind,
-    /// The network namespace in which it is created.
+    /// The network namespace in which the link is created.
     pub netns: Netns,
-    /// The link whose traffic it shares (macvlan, ipvlan) or is a part of (VLAN).
+    /// The parent interface of a macvlan, ipvlan or VLAN link.
     pub parent: Option<Parent>,
     /// The other end of a veth pair. One message creates both ends.
     pub peer: Option<Peer>,
-    /// Kernels before 6.15 refuse a name that a link in the parent's namespace has. The link is then created under this
-    /// name and renamed.
+    /// A name under which the link is created before it is renamed. Kernels before 6.15 need this if a link in the
+    /// parent's namespace already has the final name.
     pub temporary_name: Option<String>,
-    /// Bytes; `None` leaves it to the kernel.
+    /// MTU in bytes; `None` is the kernel's default.
     pub mtu: Option<u32>,
     /// MAC address; `None` is a random one.
     pub mac: Option<Mac>,
-    /// Name of the bridge that it is a port of.
+    /// Name of the bridge or VRF that the link is attached to.
     pub master: Option<String>,
     /// `IFLA_GROUP`; 0 is the kernel's default.
     pub group: u32,
-    /// Bring it up in the same message.
+    /// Whether the netlink message that creates the link also brings it up.
     pub up: bool,
-    /// `IFF_PROMISC`.
+    /// Whether the link is in promiscuous mode (`IFF_PROMISC`).
     pub promisc: bool,
     /// See [`Link::nf_call_iptables`]. It is set after the link is created.
     pub nf_call_iptables: bool,
-    /// Sysctls that are set once, right after the link is created: (path below `/proc/sys`, value). Those that the
+    /// Sysctls that are set once, right after the link is created: (path below `/proc/sys`, value). Sysctls that the
     /// kernel does not have are ignored, for example if IPv6 is disabled.
     pub initial_sysctls: Vec<(String, String)>,
 }
 
 impl LinkSpec {
-    /// A link of the host of this name and kind, with the kernel's defaults for everything else.
+    /// Returns a link of the host of this name and kind, with the kernel's defaults for everything else.
     #[must_use]
     pub fn new(name: impl Into<String>, kind: LinkKind) -> Self {
         Self { name: name.into(), kind, ..Self::default() }
     }
 
-    /// A veth pair: this name is its end on the host.
+    /// Describes a veth pair whose host end is called `name`.
     #[must_use]
     pub fn veth(name: impl Into<String>, peer: Peer) -> Self {
         Self { peer: Some(peer), ..Self::new(name, LinkKind::Veth) }
     }
 
-    /// Whether the link, its parent or its peer is in the sandbox.
+    /// Returns whether the link, its parent or its peer is in the sandbox.
     #[must_use]
     pub fn needs_sandbox(&self) -> bool {
         let parent = self.parent.as_ref().map(|parent| parent.netns);
@@ -76,13 +76,15 @@ impl LinkSpec {
         [Some(self.netns), parent, peer].contains(&Some(Netns::Sandbox))
     }
 
-    /// The network namespace in which the kernel is asked for the link: that of the parent, if it has one.
+    /// Returns the network namespace in which the request to create the link is sent: the parent's namespace, or the
+    /// link's own if it has no parent.
     #[must_use]
     pub fn requested_in(&self) -> Netns {
         self.parent.as_ref().map_or(self.netns, |parent| parent.netns)
     }
 
-    /// Name of the parent, or of the bridge that the link is a port of. It is in [`LinkSpec::requested_in`].
+    /// Returns the name of the parent, or of the bridge that the link is a port of. It is in
+    /// [`LinkSpec::requested_in`].
     #[must_use]
     pub fn attached_to(&self) -> Option<&str> {
         self.parent.as_ref().map(|parent| &parent.name).or(self.master.as_ref()).map(String::as_str)
@@ -92,48 +94,48 @@ impl LinkSpec {
 /// The parent of a macvlan, an ipvlan or a VLAN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parent {
-    /// Name.
+    /// Name of the parent interface.
     pub name: String,
-    /// Its network namespace.
+    /// The network namespace that contains the parent.
     pub netns: Netns,
 }
 
 /// The other end of a veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Name.
+    /// Name of the veth peer.
     pub name: String,
-    /// The network namespace in which it is created.
+    /// The network namespace in which the peer is created.
     pub netns: Netns,
     /// MAC address; `None` is a random one.
     pub mac: Option<Mac>,
 }
 
-/// The kernel's answer to the request for a new link.
+/// The kernel's reply to the request for a new link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CreatedLink {
-    /// Index in its namespace.
+    /// The link's ifindex in its namespace.
     pub index: u32,
     /// Index of a veth's other end in its namespace; 0 for other links.
     pub peer_index: u32,
     /// MAC address.
     pub mac: Option<Mac>,
-    /// Bytes.
+    /// MTU in bytes.
     pub mtu: u32,
 }
 
 /// A link as the kernel shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {
-    /// Index in its namespace.
+    /// The link's ifindex in its namespace.
     pub index: u32,
-    /// Name.
+    /// Interface name.
     pub name: String,
-    /// What it is, with the settings of its kind.
+    /// The kind of link, with the settings of that kind.
     pub kind: LinkKind,
     /// MAC address, if it has six bytes.
     pub mac: Option<Mac>,
-    /// Bytes.
+    /// MTU in bytes.
     pub mtu: u32,
     /// Index of the master, 0 for none.
     pub master: u32,
@@ -141,18 +143,18 @@ pub struct Link {
     pub parent: u32,
     /// `IFLA_LINK_NETNSID`: the id of the parent's namespace; `None` if it is the link's own.
     pub parent_netns: Option<i32>,
-    /// `IFLA_GROUP`.
+    /// The link's group (`IFLA_GROUP`).
     pub group: u32,
-    /// `IFF_UP`.
+    /// Whether the link is administratively up (`IFF_UP`).
     pub up: bool,
     /// `IFF_PROMISC`, set by a program. A bridge makes its ports promiscuous without this flag.
     pub promisc: bool,
-    /// The frames that a bridge forwards pass the firewall rules of IPv4 and IPv6, whatever the sysctls of
+    /// Whether the frames that this bridge forwards pass the firewall rules of IPv4 and IPv6, whatever the sysctls of
     /// `br_netfilter` say (`IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`).
     pub nf_call_iptables: bool,
     /// `IFF_ALLMULTI`, set by a program.
     pub allmulti: bool,
-    /// `IFLA_TXQLEN`: length of the transmit queue, packets.
+    /// `IFLA_TXQLEN`: length of the transmit queue, in packets.
     pub txqlen: u32,
     /// RFC 2863 operational state (`IFLA_OPERSTATE`), 6 is up.
     pub operstate: u8,
@@ -160,21 +162,22 @@ pub struct Link {
     pub alias: String,
     /// Flags of a bridge port; `None` for other links.
     pub port: Option<PortFlags>,
-    /// `disable_ipv6` is set. `false` also if the link cannot have IPv6 at all.
+    /// Whether the sysctl `disable_ipv6` is set. `false` for a link that cannot have IPv6 at all.
     pub ipv6_off: bool,
-    /// It is a VXLAN device whose UDP port those of cnm cannot share, for example with `external` or `gbp`.
+    /// Whether this is a VXLAN device that cannot share its UDP port with cnm's VXLAN devices, for example because it
+    /// has the flag `external` or `gbp`.
     pub has_exclusive_port: bool,
 }
 
 impl Link {
-    /// The index of the link on which the kernel puts a new macvlan or ipvlan whose requested parent is this link. If
-    /// this link is of the same kind, that is its parent.
+    /// Returns the index of the actual parent that a new macvlan or ipvlan gets if it is created on this link. The
+    /// kernel does not stack links of the same kind: if this link is of `kind`, the new link gets this link's parent.
     #[must_use]
     pub fn parent_for(&self, kind: &LinkKind) -> u32 {
         if self.is_a(kind) { self.parent } else { self.index }
     }
 
-    /// The kernel's name for the operational state.
+    /// Returns the kernel's name for the operational state.
     #[must_use]
     pub const fn operstate_name(&self) -> &'static str {
         match self.operstate {
@@ -188,7 +191,7 @@ impl Link {
         }
     }
 
-    /// Whether the link is of this kind. The settings of the kind are not compared.
+    /// Returns whether the link is of this kind. The settings of the kind are not compared.
     #[must_use]
     pub fn is_a(&self, kind: &LinkKind) -> bool {
         self.kind.name() == kind.name()
@@ -198,9 +201,9 @@ impl Link {
 /// The name or the index of a link in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LinkName {
-    /// By index.
+    /// The link with this ifindex.
     Index(u32),
-    /// By name.
+    /// The link with this interface name.
     Name(String),
 }
 

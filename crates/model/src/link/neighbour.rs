@@ -10,19 +10,19 @@ use crate::Mac;
 pub struct FdbEntry {
     /// MAC address. On a VXLAN device, all zeros stand for unknown destinations, broadcasts and multicasts.
     pub mac: Mac,
-    /// The host behind which the address is, in the table of a VXLAN device (`NTF_SELF`). `None`: the address is behind
-    /// this port, in the table of the bridge (`NTF_MASTER`).
+    /// The remote host that has the MAC address, for an entry in a VXLAN device's own table (`NTF_SELF`). `None` for an
+    /// entry in the bridge's table (`NTF_MASTER`), which only names the port.
     pub vtep: Option<IpAddr>,
 }
 
 impl FdbEntry {
-    /// Floods frames without a known destination to a host.
+    /// Returns the entry that floods frames with an unknown destination to the host `vtep`.
     #[must_use]
     pub const fn flood_to(vtep: IpAddr) -> Self {
         Self { mac: Mac([0; 6]), vtep: Some(vtep) }
     }
 
-    /// The host to which this entry floods; `None` for other entries.
+    /// Returns the host to which this entry floods; `None` for other entries.
     #[must_use]
     pub fn floods_to(&self) -> Option<IpAddr> {
         self.vtep.filter(|_| self.mac == Mac([0; 6]))

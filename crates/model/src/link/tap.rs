@@ -9,13 +9,14 @@ pub struct Tap {
     pub owner: Option<u32>,
     /// Id of the group whose members may open the tap without privileges (`TUNSETGROUP`).
     pub group: Option<u32>,
-    /// SELinux context of the tap; `None` is that of the plugin. The kernel does not tell it.
+    /// SELinux context of the tap; `None` means the context of the plugin's process. The kernel does not report the
+    /// context of an existing tap.
     pub selinux_context: Option<String>,
 }
 
 impl Tap {
-    /// Compares the tap `have` with this one. Returns the first difference as the end of a sentence: `has owner 1000,
-    /// not 107`.
+    /// Compares the existing tap `have` with these wanted settings. Returns the first difference as the end of a
+    /// sentence: `has owner 1000, not 107`.
     pub(super) fn difference(&self, have: &Self) -> Option<String> {
         let id = |id: Option<u32>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         if self.multi_queue != have.multi_queue {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 pub struct Vxlan {
     /// VXLAN network identifier, 1 to 2^24 - 1.
     pub vni: u32,
-    /// UDP port: the destination of outer packets, and the port that it listens on.
+    /// UDP port: the destination of outer packets, and the port that the device listens on.
     pub port: u16,
     /// Source address of outer packets.
     pub local: IpAddr,
@@ -15,19 +15,20 @@ pub struct Vxlan {
     pub group: Option<IpAddr>,
     /// Index of the link that outer packets leave by; 0 leaves it to the routes.
     pub underlay: u32,
-    /// Learn from received frames which MAC address is behind which host.
+    /// Whether the device learns from received frames which host has which MAC address.
     pub learning: bool,
 }
 
 impl Vxlan {
-    /// The bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local` is the
-    /// address of the tunnel.
+    /// Returns the bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local`
+    /// is the address of the tunnel.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
         if local.is_ipv4() { 14 + 8 + 8 + 20 } else { 14 + 8 + 8 + 40 }
     }
 
-    /// The first difference of a device, as the end of a sentence: `has VNI 7, not 42`.
+    /// Compares the existing device `have` with these wanted settings. Returns the first difference as the end of a
+    /// sentence: `has VNI 7, not 42`.
     pub(super) fn difference(&self, have: &Self) -> Option<String> {
         let or_none = |address: Option<IpAddr>| address.map_or_else(|| "none".into(), |some| some.to_string());
         if have.vni != self.vni {
