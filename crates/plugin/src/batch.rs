@@ -1,15 +1,15 @@
 //! `PLUGIN --batch`: one process answers many calls, for commands of `cnm` that visit every container of the host.
 //!
 //! A request is two lines: the `CNI_*` variables as a JSON object, and the configuration. The reply is one line: the
-//! exit status, a space, and what the plugin would print. The process keeps the kernel's long lists while they do not
-//! change, so a call takes the same time with any number of containers.
+//! exit status, a space, and what the plugin would print. The process caches netlink dumps while they do not change, so
+//! a call takes the same time with any number of containers.
 
 use std::io::{self, BufRead, Write};
 
 use cni::json::{Json, Node};
 use cni::{Plugin, respond};
 
-/// The argument that selects this mode.
+/// The command-line argument that selects batch mode.
 pub const BATCH_ARGUMENT: &str = "--batch";
 
 /// Answers requests until stdin ends. `inherited` looks up the variables that a request does not have.
@@ -25,7 +25,7 @@ pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<Str
 
         let mut configuration = configuration?;
         let reply = respond(plugin, &variable, &mut || Ok(std::mem::take(&mut configuration)));
-        // In JSON, a line end is only white space.
+        // The reply must be one line. Replacing newlines is safe, because in JSON they are only white space.
         io::stdout().write_all(format!("{} {}\n", reply.exit, reply.stdout.replace('\n', " ")).as_bytes())?;
     }
     Ok(())

@@ -15,7 +15,7 @@ use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
 
-/// Opens the kernel and parses the configuration with `parse`. `kind` is the plugin's type.
+/// Opens the connection to the kernel and parses the configuration with `parse`. `kind` is the plugin's type.
 pub(crate) fn open<T>(
     kind: &str,
     request: &Request,
@@ -38,13 +38,14 @@ pub(crate) fn open<T>(
     Ok((linux, parsed))
 }
 
-/// An agent that does not answer within this time counts as not running. It ends connections after the same time.
+/// Timeout for a response from `overlay-agent`, after which the agent counts as not running. The agent closes
+/// connections after the same time.
 const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a line of JSON to `overlay-agent` on this host, and returns its response.
 ///
 /// # Errors
-/// If it does not run, or does not answer within five seconds.
+/// If the agent does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
     let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
@@ -52,15 +53,13 @@ pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
     if response.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(response) }
 }
 
-/// Says who has an address that no container on the host's LAN may get: the host, or its router.
-///
-/// # Errors
-/// If the kernel cannot be asked.
+/// Returns who already uses `address`, for an error message: the host or its router. Such an address must not be given
+/// to a container on the host's LAN. Returns `None` if neither uses it.
 pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, Error> {
     Ok(linux::find_holder(address)?)
 }
 
-/// The owner of the objects that a request creates or deletes.
+/// Returns the owner of the objects that a request creates or deletes.
 pub(crate) fn owner(request: &Request) -> Owner {
     Owner::new(request.network.as_str(), request.container_id.as_str(), request.ifname.as_str())
 }
@@ -69,8 +68,7 @@ pub(crate) fn owner(request: &Request) -> Owner {
 /// namespace. `kind` is the plugin's type.
 ///
 /// # Errors
-/// Code 8 if there is no such network namespace, or if it is the host's and the plugin needs another one, or the other
-/// way round.
+/// Code 8 if there is no such network namespace, or if `isolation` does not allow it.
 pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) -> Result<Option<Sandbox>, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     match (isolation, Sandbox::open(path, request.netns_override)) {
@@ -87,7 +85,7 @@ pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) 
     }
 }
 
-/// Opens the sandbox for DEL. If it does not exist any more, its links were deleted with it, and that is no error.
+/// Opens the sandbox for DEL. If it does not exist any more, its links were deleted with it, and that is not an error.
 ///
 /// If `CNI_NETNS` is the host's network namespace, DEL must not delete links there. Then this returns no sandbox, and
 /// an error.
@@ -102,13 +100,13 @@ pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Opt
     }
 }
 
-/// The error if `CNI_NETNS` is the host's network namespace, with the code and text of the reference plugins.
+/// Returns the error if `CNI_NETNS` is the host's network namespace, with the code and text of the reference plugins.
 fn same_netns_error() -> Error {
     Error::new(Code::InvalidNetns, "plugin's netns and netns from CNI_NETNS should not be the same")
         .with_details("this is the host's network namespace; a container there needs no network, or one of type host")
 }
 
-/// What CHECK and REPAIR look at.
+/// Returns which objects CHECK and REPAIR examine for this request.
 pub(crate) fn scope(request: &Request) -> Scope {
     if request.is_host_only() {
         Scope::Host
@@ -119,7 +117,7 @@ pub(crate) fn scope(request: &Request) -> Scope {
     }
 }
 
-/// Which problems STATUS reports.
+/// Returns which problems STATUS reports.
 pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }

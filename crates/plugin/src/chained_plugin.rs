@@ -1,4 +1,4 @@
-//! Makes a CNI plugin of a [`Chained`].
+//! Wraps a [`Chained`] implementation as a CNI plugin.
 
 use std::marker::PhantomData;
 
@@ -13,7 +13,7 @@ use crate::{call, repaired};
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
 
 impl<C: Chained> ChainedPlugin<C> {
-    /// The plugin of `C`.
+    /// Creates the CNI plugin for the chained plugin `C`.
     #[must_use]
     pub const fn new() -> Self {
         Self(PhantomData)

@@ -77,14 +77,15 @@ pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Resu
     }
 }
 
-/// Timeout for a plugin that lists its keys. Some plugins do not know `--keys` and wait for something else.
+/// Timeout for `PLUGIN --keys`. A third-party plugin that does not know the option may block instead of exiting.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The configuration keys that a plugin supports. Only the plugins of cnm list them.
+/// Runs `program --keys`, and returns the configuration keys that the plugin supports. Returns `None` for third-party
+/// plugins, which lack this option.
 #[must_use]
 pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
     let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
-    // With CNI variables, a plugin that does not know `--keys` would execute a command.
+    // Clear the CNI variables: a plugin that ignores `--keys` would otherwise execute the inherited command.
     let variables =
         ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"].map(|name| (name, ""));
     let call = Call { arguments: &["--keys"], variables: &variables, limits, ..Call::new(program) };
@@ -101,7 +102,7 @@ const DELEGATED: &str = "CNM_DELEGATED";
 /// Checks that this network plugin was not called as an IPAM plugin. `kind` is its type.
 ///
 /// # Errors
-/// Code 7 if it was.
+/// Code 7 if another plugin has called this one for IPAM.
 pub(crate) fn refuse_to_be_ipam(kind: &str) -> Result<(), Error> {
     if std::env::var_os(DELEGATED).is_none() {
         return Ok(());
@@ -138,12 +139,12 @@ impl<'a> Delegate<'a> {
         Ok(Self { program, built_in, has_own_name: own.is_some(), request })
     }
 
-    /// Whether it is a plugin of cnm.
+    /// Returns whether the delegate is one of cnm's plugins.
     pub(crate) fn is_own(&self) -> bool {
         self.built_in.is_some() || (self.has_own_name && ask_for_keys(&self.program).is_some())
     }
 
-    /// Calls a verb that has no result. `call` calls it for a plugin in this executable.
+    /// Runs a CNI command that has no result: through `call` if the plugin is built in, otherwise as a child process.
     fn call(
         &self,
         command: Command,
@@ -155,7 +156,8 @@ impl<'a> Delegate<'a> {
         }
     }
 
-    /// The request with another verb. Copies it only if the verb differs: an ADD that failed calls DEL.
+    /// Returns the request with `command`. It is cloned only if the command differs, as when a failed ADD rolls back
+    /// with DEL.
     fn request_with(&self, command: Command) -> Cow<'_, Request> {
         if self.request.command == command {
             Cow::Borrowed(&self.request)
@@ -186,7 +188,7 @@ impl<'a> Delegate<'a> {
 }
 
 impl Ipam for Delegate<'_> {
-    /// If the result has no `cniVersion`, it has the version of the request.
+    /// Calls the IPAM plugin's ADD. A result without `cniVersion` is parsed in the version of the request.
     fn add(&self) -> Result<AddResult, Error> {
         if let Some(plugin) = self.built_in {
             return plugin.add(&self.request_with(Command::Add));
@@ -211,7 +213,8 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // The answers of plugins without the command, and of the daemon of 22bfaad.
+        // A plugin that does not support REPAIR fails with "unknown … REPAIR".
+        // COMPAT(0.1.0): so does the DHCP daemon of that release.
         let is_unknown = |error: &Error| error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR);
         (!outcome.as_ref().is_err_and(is_unknown)).then_some(outcome)
     }
@@ -220,7 +223,8 @@ impl Ipam for Delegate<'_> {
         self.call(Command::Check, |plugin, request| plugin.check(request))
     }
 
-    /// A child process reads the valid attachments from the configuration instead of `valid`.
+    /// Calls the IPAM plugin's GC. Only a built-in plugin uses `valid`; a child process reads the same list from the
+    /// configuration.
     fn gc(&self, valid: &[Attachment]) -> Result<(), Error> {
         self.call(Command::Gc, |plugin, request| plugin.gc(request, valid))
     }
@@ -230,8 +234,8 @@ impl Ipam for Delegate<'_> {
     }
 }
 
-/// Whether a file is the executable of this process, or a copy that was installed with it. `false` if that is not
-/// known: then the file is executed, which also works.
+/// Returns whether a file is the executable of this process, or a copy that was installed with it. `false` if that is
+/// not known: then the file is executed, which also works.
 fn is_own_executable(program: &Metadata) -> bool {
     own_path().and_then(|own| fs::metadata(own).ok()).is_some_and(|own| copy_identity(&own) == copy_identity(program))
 }

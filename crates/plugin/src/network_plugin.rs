@@ -1,4 +1,4 @@
-//! Makes a CNI plugin of a [`Driver`].
+//! Wraps a [`Driver`] as a CNI plugin.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -20,7 +20,7 @@ pub struct NetworkPlugin<D> {
 }
 
 impl<D: Driver> NetworkPlugin<D> {
-    /// The plugin for the driver `D`. `built_in_ipam` are the IPAM plugins in the same executable.
+    /// Returns the plugin for the driver `D`. `built_in_ipam` are the IPAM plugins in the same executable.
     #[must_use]
     pub const fn new(built_in_ipam: &'static [&'static (dyn Plugin + Sync)]) -> Self {
         Self { built_in_ipam, driver: PhantomData }
@@ -36,22 +36,20 @@ impl<D: Driver> NetworkPlugin<D> {
         Delegate::find(request, kind, self.built_in_ipam).map(Some)
     }
 
-    /// Like [`Self::ipam`], but `None` for the plugin of another project if the request says so.
+    /// Finds the IPAM plugin like [`Self::ipam`], but returns `None` for a third-party plugin if the request sets
+    /// [`cni::OWN_IPAM_ONLY`].
     fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
         Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_own()))
     }
 }
 
-/// Opens the kernel and parses the configuration.
+/// Opens the connection to the kernel and parses the configuration.
 fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, D), Error> {
     call::open(D::TYPE, request, sandbox, |context| D::parse(request, context))
 }
 
-/// Reads a configuration as the plugin does, without calling it. ADD asks `overlay-agent` for this host's part of an
-/// overlay's subnet.
-///
-/// # Errors
-/// If the configuration is not valid.
+/// Parses a configuration as the plugin does, without executing the command. For an ADD request to an overlay, parsing
+/// already asks `overlay-agent` for a host subnet.
 pub fn read_driver<D: Driver>(request: &Request) -> Result<D, Error> {
     open(request, None).map(|(_, driver)| driver)
 }
@@ -89,7 +87,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
         let owner = call::owner(request);
         let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
-        // Ignore an error: a repair that hangs must not keep a container from being removed.
+        // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
         failures.add(repaired::clean_up(&mut linux, &owner));
 

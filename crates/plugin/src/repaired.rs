@@ -1,8 +1,8 @@
-//! Lets the objects that REPAIR of a chained plugin has restored end with their endpoint.
+//! Makes sure that objects which a chained plugin's REPAIR has restored are deleted with their endpoint.
 //!
-//! The chained plugin's DEL may not remove them: the runtime may have called it a moment before, or calls the reference
-//! plugin of that name. But the driver's DEL comes last, and is that of cnm. So REPAIR first writes the plugin's
-//! [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC execute them.
+//! The chained plugin's DEL can miss them: it may have run just before the repair, or the runtime may call the
+//! reference plugin of that name. But the driver's DEL runs last, and the driver is always cnm's. So REPAIR first
+//! writes the plugin's [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC execute them.
 //!
 //! The first line of a file is the container id and the interface name. Each other line is a cleanup.
 
@@ -18,15 +18,13 @@ use system::file::{self, Access, Durability, file_names};
 use system::lock::HOST_LOCK;
 use system::user_namespace::run_path;
 
-/// The directories of the files. The second one is for a `/run` that is read-only, or not that of the host.
+/// The directories for the cleanup files. The second is the fallback if `/run` is read-only or is not the host's
+/// `/run`.
 const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
-/// The extension of a file until it is complete.
+/// The extension of a cleanup file while it is being written.
 const TEMPORARY: &str = "new";
 
 /// Adds cleanups to the file of an endpoint.
-///
-/// # Errors
-/// If it cannot be written.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
     let write = |directory: &str| {
         let path = run_path(directory).join(owner.tag().to_string());
@@ -40,7 +38,8 @@ pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
         file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
     };
 
-    // The pod of Kubernetes has a /run of its own, in which only the locks of the host are mounted.
+    // cnm's Kubernetes pod has a private /run, into which only the host's lock files are mounted. The host would not
+    // see a file there, so use /run only if it is on the same file system as the host lock.
     let device = |path: &str| fs::metadata(path).map(|file| file.dev()).ok();
     let [first, second] = DIRECTORIES;
     if device(HOST_LOCK).is_none_or(|lock| Some(lock) == device("/run")) && write(first).is_ok() {
@@ -52,7 +51,7 @@ pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
 /// DEL: executes the cleanups of an endpoint, and deletes its file.
 ///
 /// # Errors
-/// Everything that could not be removed. Then the file stays.
+/// Lists everything that could not be removed. Then the file stays.
 pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let directories = DIRECTORIES.into_iter().map(run_path).filter(|directory| directory.exists());
     let mut paths = directories.map(|directory| directory.join(owner.tag().to_string()));
@@ -62,7 +61,7 @@ pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Err
 /// GC: like [`clean_up`], for the endpoints of a network that are not `valid`.
 ///
 /// # Errors
-/// Everything that could not be removed.
+/// Lists everything that could not be removed.
 pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
@@ -87,17 +86,18 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Er
 
     for path in [&path.with_extension(TEMPORARY), path].into_iter().filter(|path| path.exists()) {
         match file::remove(path) {
-            // The runtime sees /run read-only. Like every DEL, the cleanups may be repeated.
+            // Ignore EROFS: some runtimes see /run read-only. The file may stay, because repeating the cleanups is
+            // harmless.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
             removed => removed.map_err(|error| io_error("delete", path, &error))?,
         }
     }
-    // Ignore errors: other endpoints have files.
+    // Remove the directory if it is empty. This fails while other endpoints have files in it.
     let _ = path.parent().map(fs::remove_dir);
     Ok(())
 }
 
-/// Reads a file. `None` if it is missing, or empty after a power failure.
+/// Reads an endpoint's cleanup file. `None` if it is missing, or empty after a power failure.
 fn read(path: &Path) -> Option<(Attachment, Vec<Cleanup>)> {
     let text = fs::read_to_string(path).ok()?;
     let mut lines = text.lines();
@@ -119,7 +119,7 @@ fn print(cleanup: &Cleanup) -> String {
     }
 }
 
-/// Parses a line. `None` if a later release has written it.
+/// Parses a line of a cleanup file. Returns `None` for an unknown cleanup, which a later release may have written.
 fn parse(line: &str) -> Option<Cleanup> {
     Some(match line.split_once(' ').unwrap_or((line, "")) {
         ("driver", _) => Cleanup::Firewall(PluginRules::Driver),

@@ -100,7 +100,7 @@ fn print(reply: &Reply) -> ExitCode {
     }
 }
 
-/// Prints a panic as a CNI error. Otherwise the runtime would report an empty answer.
+/// Installs a panic hook that prints the panic as a CNI error. Otherwise the runtime would only report empty output.
 #[expect(clippy::disallowed_methods, reason = "a panic hook cannot return to main")]
 fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
