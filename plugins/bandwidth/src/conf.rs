@@ -11,7 +11,7 @@ const EGRESS: [&str; 2] = ["egressRate", "egressBurst"];
 const UNSHAPED: &str = "unshapedSubnets";
 const SHAPED: &str = "shapedSubnets";
 
-/// The driver of the plugin `bandwidth`: a valid configuration.
+/// The plugin `bandwidth`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limiter {
     /// Limit for traffic to the container.
@@ -24,12 +24,13 @@ pub struct Limiter {
 
 pub(crate) fn parse(request: &Request) -> Result<Limiter, Error> {
     if is_deleting(request.command) {
-        // These commands remove all limits. An invalid configuration must not prevent that.
+        // DEL and GC remove all limits. An invalid configuration must not prevent that.
         return Ok(Limiter::default());
     }
     let conf = request.conf();
     let runtime = request.runtime_config()?.map(|runtime| runtime.object("bandwidth")).transpose()?.flatten();
-    // If the configuration has any rate or burst, all of the runtime's are ignored. The subnets are treated alike.
+    // If the configuration sets any rate or burst, all rates and bursts in `runtimeConfig` are ignored. The same rule
+    // applies to the lists of subnets.
     let rates = source(&conf, runtime.as_ref(), &[INGRESS, EGRESS].concat())?;
     Ok(Limiter {
         ingress: parse_limit(rates, INGRESS)?,
@@ -48,7 +49,8 @@ fn source<'n, 'a>(conf: &'n Node<'a>, runtime: Option<&'n Node<'a>>, keys: &[&st
     Ok(runtime.unwrap_or(conf))
 }
 
-/// Parses a rate and its burst. `None` if both are 0 or missing. The error texts are those of the reference plugin.
+/// Parses a rate and its burst. `None` if both are 0 or missing. The error texts are the same as in the reference
+/// plugin.
 fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Option<RateLimit>, Error> {
     let (rate, burst) = (parse_bits(node, rate_key)?, parse_bits(node, burst_key)?);
     match (rate, burst) {
@@ -78,7 +80,7 @@ fn parse_bits(node: &Node<'_>, key: &str) -> Result<u64, Error> {
                 let range = format!("expected a whole number from 0 to {}", u64::MAX);
                 number.as_u64().ok_or_else(|| found.invalid(range))
             }
-            // This returns the error for values that are not numbers.
+            // The value is not a number: let `integer` produce the usual type error.
             _ => node.integer(key).map(|_| 0),
         },
     }

@@ -9,8 +9,7 @@ use model::configuration::{MacSource, is_deleting, link_name, masquerade_backend
 use model::interface::first_address;
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 
-/// The places of a request that can name the MAC address of the link in the sandbox. If several do, the last one is
-/// taken.
+/// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Arguments, MacSource::ArgsCni, MacSource::RuntimeConfig];
 /// VLAN ids that a bridge port can have. 0 and 4095 are reserved (IEEE 802.1Q).
 const VLAN_IDS: std::ops::RangeInclusive<i64> = 1..=4094;
@@ -33,10 +32,10 @@ pub(crate) enum GatewayMode {
 pub enum OtherHosts {
     /// The network is only on this host.
     None,
-    /// From the frames of the endpoint, so ADD announces its addresses.
+    /// Other hosts learn the MAC address from the endpoint's frames, so ADD announces the endpoint's addresses.
     Learn,
-    /// A control plane tells them. The bridges answer ARP requests for endpoints on other hosts, and do not forward
-    /// announcements. So an IP address always has the same MAC address.
+    /// A control plane advertises the MAC address. Each bridge answers ARP requests for remote endpoints and does not
+    /// forward gratuitous ARP, so an IP address must always keep the same MAC address.
     ControlPlane,
 }
 
@@ -45,7 +44,7 @@ pub enum OtherHosts {
 #[expect(clippy::struct_excessive_bools, reason = "the configuration has these independent switches")]
 pub struct Bridge {
     pub(crate) bridge: String,
-    /// The bridge exists, and ADD fails if it does not.
+    /// Whether the bridge must already exist. ADD then fails instead of creating it.
     pub(crate) unmanaged: bool,
     pub(crate) is_gateway: bool,
     pub(crate) default_route: bool,
@@ -54,8 +53,7 @@ pub struct Bridge {
     pub(crate) masquerade: [Option<Backend>; 2],
     /// The gateway modes for IPv4 and IPv6; `None` behaves like the reference plugin.
     pub(crate) gateway_modes: [Option<GatewayMode>; 2],
-    /// The addresses that masqueraded IPv4 and IPv6 packets get. `None`: that of the interface by which a packet
-    /// leaves.
+    /// The source addresses of masqueraded IPv4 and IPv6 packets. `None` means the address of the outgoing interface.
     pub(crate) outbound: [Option<IpAddr>; 2],
     /// Interfaces of the host from which published ports can be reached at the endpoints' own addresses, also with the
     /// gateway mode `nat`.
@@ -72,19 +70,21 @@ pub struct Bridge {
     pub(crate) mac: Option<Mac>,
     /// The VLAN of untagged frames; 0 if the configuration names none.
     pub(crate) vlan: u16,
-    /// All VLANs of the port, with that of untagged frames.
+    /// All VLANs of the container's bridge port, including the native VLAN.
     pub(crate) vlans: Vec<VlanRange>,
     pub(crate) vlan_filtering: bool,
     pub(crate) keep_default_vlan: bool,
-    /// Nothing is forwarded between the network and other interfaces. The reference plugin does not have this key.
+    /// Whether the network is internal: nothing is forwarded between the network and other interfaces. The reference
+    /// plugin does not have this key.
     pub(crate) internal: bool,
-    /// Endpoints can reach each other (inter-container communication). The reference plugin does not have this key.
+    /// Whether endpoints can reach each other (inter-container communication). The reference plugin does not have this
+    /// key.
     pub(crate) icc: bool,
     pub(crate) other_hosts: OtherHosts,
     pub(crate) ipam: Option<String>,
     /// The gateway addresses that follow from the keys of `ipam`. Only STATUS needs them.
     pub(crate) gateways: Vec<IpNet>,
-    /// Replaces the DNS settings of the IPAM plugin.
+    /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     pub(crate) dns: Option<Dns>,
 }
 
@@ -206,12 +206,12 @@ impl Bridge {
         Ok(())
     }
 
-    /// Whether the host has an IPv6 (`family`) or IPv4 address in the network.
+    /// Returns whether the host has a gateway address of `family` in the network.
     pub(crate) fn has_gateway(&self, family: Family) -> bool {
         self.is_gateway && self.gateway_modes[family as usize] != Some(GatewayMode::Isolated)
     }
 
-    /// Which connections from outside of the network are accepted; `None` if there is no rule for them.
+    /// Returns which connections from outside of the network are accepted; `None` if there is no rule for them.
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {
         match self.gateway_modes[family as usize]? {
             // An internal network has a rule that drops all forwarded packets.
@@ -223,7 +223,8 @@ impl Bridge {
         }
     }
 
-    /// Name of the link that has the gateway address: the bridge, or `<bridge>.<vlan>` if the network is in a VLAN.
+    /// Returns the name of the link that has the gateway address: the bridge, or `<bridge>.<vlan>` if the network is in
+    /// a VLAN.
     pub(crate) fn gateway_device(&self) -> String {
         if self.vlan == 0 { self.bridge.clone() } else { format!("{}.{}", self.bridge, self.vlan) }
     }
@@ -243,7 +244,7 @@ fn gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error
     }))
 }
 
-/// The key `key`: an address of this family.
+/// Parses the outbound address at `key`, which must belong to `family`.
 fn outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option<IpAddr>, Error> {
     match conf.ip(key)? {
         Some(address) if Family::of(address) != family => {
@@ -254,7 +255,7 @@ fn outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option
     }
 }
 
-/// The firewall backends that masquerade IPv4 and IPv6 packets. An unknown backend is an error, also without
+/// Returns the firewall backends that masquerade IPv4 and IPv6 packets. An unknown backend is an error, also without
 /// masquerading.
 fn masquerade(
     conf: &Node<'_>,
@@ -274,8 +275,8 @@ fn masquerade(
     Ok(masquerades.map(|masquerades| backend.filter(|_| masquerades)))
 }
 
-/// The gateways of the subnets in the keys of host-local. Invalid values are ignored, because they may be those of
-/// another IPAM plugin.
+/// Returns the gateways of the subnets in `ipam`, read in host-local's format. Invalid values are ignored, because
+/// another IPAM plugin may use the same keys differently.
 fn gateways(ipam: Option<Node<'_>>) -> Vec<IpNet> {
     let Some(ipam) = ipam else { return Vec::new() };
     let sets = ipam.list("ranges").unwrap_or_default();
@@ -289,7 +290,7 @@ fn gateway_of_range(range: Node<'_>) -> Option<IpNet> {
     IpNet::new(gateway, subnet.prefix_len()).ok()
 }
 
-/// A VLAN id in an entry of `vlanTrunk`.
+/// Parses the VLAN id at `key` in an entry of `vlanTrunk`.
 fn trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
     match entry.integer(key)? {
         Some(id) if !VLAN_IDS.contains(&id) => {
@@ -299,7 +300,8 @@ fn trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
     }
 }
 
-/// The VLANs of a port: those of `vlanTrunk`, and the one for untagged frames (`vlan`, or 1 if there is only a trunk).
+/// Returns the VLANs of a container's bridge port: the entries of `vlanTrunk`, and the native VLAN (`vlan`, or 1 if
+/// only a trunk is configured).
 fn vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
     let mut vlans = Vec::new();
     for entry in conf.list("vlanTrunk")? {

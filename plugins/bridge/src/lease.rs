@@ -42,13 +42,13 @@ fn add_default_routes(lease: &mut AddResult) {
             Some(route) => {
                 route.gw.get_or_insert(gateway);
             }
-            // To `0.0.0.0/0` or `::/0`.
+            // Prefix length 0 turns the address into `0.0.0.0/0` or `::/0`.
             None => lease.routes.push(Route::new(IpNet::new_assert(address, 0).trunc(), Some(gateway))),
         }
     }
 }
 
-/// The gateway address with the prefix length of the subnet, for the bridge.
+/// Returns the gateway address with the prefix length of the subnet, for the bridge.
 pub(crate) fn gateway_address(ip: &Ip) -> Option<IpNet> {
     IpNet::new(ip.gateway?, ip.address.prefix_len()).ok()
 }

@@ -75,7 +75,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             master: self.vrf.clone(),
             up: true,
             promisc: self.promisc,
-            // Several hosts of an overlay may have the same address.
+            // No duplicate address detection in an overlay: several hosts may have the same gateway address.
             initial_sysctls: sysctls::of_gateway(&self.bridge, self.dad && self.other_hosts == OtherHosts::None),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
@@ -142,8 +142,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // Set after the link is up, so that the kernel announces the address only if the MAC address changes
-                // later.
+                // Set `arp_notify` after the link is up, so that the kernel announces the address only if the MAC
+                // address changes later.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 join.announce = Some(owner.ifname.clone());
@@ -175,14 +175,14 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 }
 
-/// An interface of the host, for the result.
+/// Returns an interface of the host, for the result.
 fn on_host(name: String) -> Interface {
     Interface { name, ..Interface::default() }
 }
 
-/// For other drivers that extend a bridge network, like `vxlan-overlay`.
+/// Methods for other drivers that extend a bridge network, like `vxlan-overlay`.
 impl Bridge {
-    /// Sets the MTU, bytes; `None` leaves it to the kernel.
+    /// Sets the MTU, in bytes; `None` leaves it to the kernel.
     #[must_use]
     pub fn with_mtu(mut self, mtu: Option<u32>) -> Self {
         self.mtu = mtu;
@@ -196,33 +196,33 @@ impl Bridge {
         self
     }
 
-    /// Lets containers reach their own published ports also if bridged frames pass the firewall
-    /// (`bridge-nf-call-iptables`).
+    /// Enables hairpin mode, so that containers reach their own published ports even if bridged frames pass the
+    /// firewall (`bridge-nf-call-iptables`).
     #[must_use]
     pub const fn with_hairpin(mut self) -> Self {
         self.hairpin = true;
         self
     }
 
-    /// The MTU that the configuration asks for, bytes.
+    /// Returns the MTU that the configuration asks for, in bytes.
     #[must_use]
     pub const fn mtu(&self) -> Option<u32> {
         self.mtu
     }
 
-    /// Name of the bridge.
+    /// Returns the name of the bridge.
     #[must_use]
     pub fn device(&self) -> &str {
         &self.bridge
     }
 
-    /// Whether the host is the gateway of the network (`isGateway`).
+    /// Returns whether the host is the gateway of the network (`isGateway`).
     #[must_use]
     pub const fn is_gateway(&self) -> bool {
         self.is_gateway
     }
 
-    /// Whether the endpoints' bridge ports are isolated, so that endpoints cannot reach each other.
+    /// Returns whether the endpoints' bridge ports are isolated, so that endpoints cannot reach each other.
     #[must_use]
     pub const fn isolates_ports(&self) -> bool {
         self.isolated_port || !self.icc
@@ -230,12 +230,12 @@ impl Bridge {
 }
 
 impl Bridge {
-    /// The MAC address that is derived from the container's IP address. With it, ADD need not announce the address to
-    /// all ports of the bridge, because the neighbours' ARP entries stay valid.
+    /// Returns the MAC address that is derived from the container's IP address. With it, ADD need not announce the
+    /// address to all ports of the bridge, because the neighbours' ARP entries stay valid.
     ///
-    /// `None` keeps a random MAC address. A bridge without gateway may be connected to a LAN, whose switches remember
-    /// where a MAC address was. A DHCP server knows the container by the MAC address that it had when it got its IP
-    /// address.
+    /// Returns `None` where a derived address could do harm. A bridge without gateway may be connected to a LAN, whose
+    /// switches remember where a MAC address was. A DHCP server knows the container by the MAC address that it had when
+    /// it got its IP address.
     fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
         let ipam = self.ipam.as_deref();
         match (self.other_hosts, &lease.ips[..]) {
@@ -250,7 +250,7 @@ impl Bridge {
         }
     }
 
-    /// The shared objects that make the host the gateway: its addresses, and forwarding.
+    /// Returns the shared objects that make the host the gateway: its addresses, and forwarding.
     fn gateway_resources(&self, lease: &AddResult) -> Vec<SharedResource> {
         if !self.is_gateway {
             return Vec::new();
@@ -269,8 +269,8 @@ impl Bridge {
         resources
     }
 
-    /// The link for the gateway address of a network in a VLAN: a veth pair with both ends on the host, as in the
-    /// reference plugin.
+    /// Returns the link for the gateway address of a network in a VLAN: a veth pair with both ends on the host, as in
+    /// the reference plugin.
     ///
     /// One end is a port of the bridge in that VLAN. The other end, `device`, gets the address.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
@@ -286,14 +286,15 @@ impl Bridge {
         let vlans = vec![VlanRange { first: self.vlan, last: self.vlan, native: true }];
         vec![
             SharedResource::Link(pair),
-            // Set before the port is up. If another ADD finds it up, its VLANs are complete.
+            // Set the VLANs before the port is up: a concurrent ADD that finds the port up assumes that its VLANs are
+            // complete.
             SharedResource::Vlans { link: port.clone(), vlans, keep_default: self.keep_default_vlan },
             SharedResource::Up { link: port },
             SharedResource::Up { link: device.to_owned() },
         ]
     }
 
-    /// The objects that an endpoint needs for its lease: addresses, routes, and firewall rules for them.
+    /// Returns the objects that an endpoint needs for its lease: addresses, routes, and firewall rules for them.
     fn endpoint_resources(&self, owner: &Owner, lease: &AddResult) -> Vec<Resource> {
         let link = &owner.ifname;
         let mut resources = sysctls::of_sandbox(link, self.dad);

@@ -3,18 +3,18 @@
 use model::Resource;
 use model::interface::sandbox_sysctl;
 
-/// The sysctls of a new link of the host that has the gateway's address.
+/// Returns the sysctls of a new link of the host that has the gateway's address.
 ///
-/// The host ignores IPv6 router advertisements on it, because a container could send some and redirect the host's
-/// traffic (CVE-2020-10749). Without duplicate address detection, the link-local address can be used at once. The host
-/// needs it to ask for the MAC address of a container, so the first connections would wait for a second.
+/// The host ignores IPv6 router advertisements on this link, because a container could send some and redirect the
+/// host's traffic (CVE-2020-10749). Duplicate address detection is off by default: the host needs its link-local
+/// address for neighbour discovery, so the detection would delay the first connections by a second.
 pub(crate) fn of_gateway(link: &str, dad: bool) -> Vec<(String, String)> {
     let sysctl = |name: &str| (format!("net/ipv6/conf/{link}/{name}"), "0".to_owned());
     if dad { vec![sysctl("accept_ra")] } else { vec![sysctl("accept_ra"), sysctl("accept_dad")] }
 }
 
-/// The sysctls of the link in a sandbox: duplicate address detection of IPv6 is on or off (`enabledad`). It is usually
-/// not needed, because the IPAM plugin gives each address only once, and it delays ADD.
+/// Returns the sysctls that switch IPv6 duplicate address detection on or off for the container's link (`enabledad`).
+/// The detection delays ADD, and is rarely needed because the IPAM plugin assigns each address only once.
 pub(crate) fn of_sandbox(link: &str, dad: bool) -> Vec<Resource> {
     let sysctl = |name: &str, value| sandbox_sysctl(&format!("net/ipv6/conf/{link}/{name}"), value);
     if dad { vec![sysctl("accept_dad", "1"), sysctl("enhanced_dad", "1")] } else { vec![sysctl("accept_dad", "0")] }

@@ -7,24 +7,25 @@ use model::is_domain_name;
 
 /// The length of the short container ids that podman and Docker print.
 const SHORT_ID: usize = 12;
-/// The most aliases of a container. In an overlay, all hosts receive them.
+/// The maximum number of aliases of a container. There is a limit because an overlay sends the aliases to all hosts.
 const MAX_ALIASES: usize = 5_000;
-/// Why a name is left out.
+/// The explanation in the warning about a name that is not valid in DNS.
 const VALID_NAMES: &str =
     "a DNS name has 1 to 63 letters, digits, - and _ between its dots, and at most 253 characters";
 
-/// The driver of the plugin `dnsname`: a valid configuration.
+/// The plugin `dnsname`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DnsName {
     /// All names of the container, without the domain and with it.
     pub(crate) names: Vec<String>,
-    /// `domainName`.
+    /// The key `domainName`: the DNS domain of the containers.
     pub(crate) domain: Option<String>,
-    /// `internal`, if it is set.
+    /// The key `internal`, if it is set: whether queries must not be forwarded to upstream servers.
     pub(crate) internal: Option<bool>,
-    /// `runtimeConfig.gatewayOnly`.
+    /// `runtimeConfig.gatewayOnly`: whether the runtime has its own DNS server at 127.0.0.11, as Docker does.
     pub(crate) gateway_only: bool,
-    /// Whether prevResult is that of the plugins before this one. Later commands get the result of the whole ADD.
+    /// Whether the command is ADD. Only then does prevResult come from the earlier plugins alone; other commands get
+    /// the final result of the whole chain.
     pub(crate) is_add: bool,
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     if domain.as_deref().is_some_and(|name| !is_domain_name(name)) {
         return Err(conf.invalid_value("domainName", "expected a domain name, for example dns.podman"));
     }
-    // A container with a name that DNS cannot have is found by its other names.
+    // Skip names that are not valid in DNS instead of failing: the container can still be found by its other names.
     let mut given: Vec<String> = container_name(request)?.into_iter().collect();
     let aliases = aliases(request)?;
     if aliases.len() > MAX_ALIASES && request.command == Command::Add {
@@ -59,7 +60,7 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     let id = request.container_id.get(..SHORT_ID).unwrap_or(&request.container_id);
     names.extend(host_name(id));
     let mut names = with_domain(names, domain.as_deref());
-    // 0.2.0 has not stored them, so CHECK compares only the names before them.
+    // COMPAT(0.2.0): that release did not store the additional Nomad names, so CHECK must not require them.
     if request.command != Command::Check {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
         names.extend(with_domain(of_nomad, domain.as_deref()));
@@ -75,14 +76,15 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     Ok(DnsName { names: unique, domain, internal, gateway_only, is_add: request.command == Command::Add })
 }
 
-/// The names, first without the domain, then with it.
+/// Returns `names`, followed by each name with `domain` appended.
 fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
     let full = names.iter().filter_map(|name| Some(format!("{name}.{}", domain?)));
     names.extend(full.filter(|name| is_domain_name(name)).collect::<Vec<_>>());
     names
 }
 
-/// More names of an allocation of Nomad: its job, `JOB-GROUP` like Nomad's own services, and its short id.
+/// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
+/// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
@@ -91,17 +93,18 @@ fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
         return Ok(Vec::new());
     };
     let id = id.get(..NOMAD_SHORT_ID).unwrap_or(id).to_owned();
-    // A name in `cni.args` replaces those of the job.
+    // If the job sets `K8S_POD_NAME` in `cni.args`, that name replaces `JOB` and `JOB-GROUP`.
     Ok(if arguments.get("K8S_POD_NAME").is_some() { vec![id] } else { vec![job.into(), format!("{job}-{group}"), id] })
 }
 
-/// The name in lower case, without a final dot. `None` if it cannot be a host name.
+/// Returns the name in lower case, without a final dot. `None` if it cannot be a host name.
 fn host_name(name: &str) -> Option<String> {
     let name = name.strip_suffix('.').unwrap_or(name);
     is_domain_name(name).then(|| name.to_ascii_lowercase())
 }
 
-/// `runtimeConfig.aliases`: a list, or an object with a list for each network, as podman and CRI-O pass it.
+/// Returns the container's aliases in this network. `runtimeConfig.aliases` is a list, or an object with a list for
+/// each network, as podman and CRI-O pass it.
 fn aliases(request: &Request) -> Result<Vec<Node<'_>>, Error> {
     let aliases = request.runtime_config()?.map(|node| node.get("aliases")).transpose()?.flatten();
     match aliases {

@@ -1,4 +1,4 @@
-//! The CNI plugin `dnsname`: containers of a network find each other by name. They ask the program `cnm-resolver` at
+//! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` at
 //! 127.0.0.11.
 //!
 //! This crate parses the configuration. The crate `dns` writes the files that the resolver reads, and starts it.
@@ -16,7 +16,7 @@ use model::{Adjustment, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Nee
 
 pub use conf::DnsName;
 
-/// Where containers ask, as in Docker.
+/// The address of the DNS server inside each container, as in Docker.
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 impl Chained for DnsName {
@@ -42,10 +42,11 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
         let servers = gateways_on_host(&previous, owner, host)?;
         let internal = self.internal.map_or_else(|| is_internal(&previous, owner, &servers, host), Ok)?;
         let mut result = previous;
-        // A container engine with its own loopback device, like Kata Containers, can only ask the gateway.
+        // List the gateways as name servers, too: a container in a VM (Kata Containers) has its own loopback device and
+        // cannot reach the resolver at 127.0.0.11.
         let own: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
         let others = std::mem::replace(&mut result.dns.nameservers, own);
-        // The result of ADD lists the resolver instead of the network's own servers.
+        // prevResult lists the upstream servers only until this plugin's ADD has replaced them with the resolver.
         let is_known = self.is_add && !others.contains(&RESOLVER.to_string());
         let others = others.iter().filter_map(|server| server.parse().ok());
         let entry = DnsEntry {
@@ -63,7 +64,8 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
             if dns.domain.is_empty() {
                 dns.domain.clone_from(domain);
             }
-            // The first, so that no name of a container is looked up outside.
+            // Put the network's domain first in the search list, so that container names are not sent to upstream
+            // servers.
             dns.search.retain(|other| other != domain);
             dns.search.insert(0, domain.clone());
         }
@@ -79,8 +81,8 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
     }
 }
 
-/// Whether the plugin that has attached the container is configured as internal. A chained plugin does not get that
-/// configuration, only what follows from it. `gateways` are those on this host.
+/// Returns whether the network is internal. A chained plugin does not see the driver's key `internal`, so this infers
+/// it from the routes and routing rules. `gateways` are the gateway addresses that this host has.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
@@ -89,16 +91,17 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
     if has_host_link && !gateways.is_empty() {
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
-    // Where the host is not the router, only the missing routes make a network internal. 22bfaad has created such
-    // networks without any key.
+    // The host is not the gateway, so having no route out of the network is the only sign of an internal network.
+    // COMPAT(0.1.0): that release created such networks without the key `internal`.
     Ok(true)
 }
 
-/// The gateways in `previous` that are addresses of this host.
+/// Returns the gateways in `previous` that are addresses of this host.
 fn gateways_on_host(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Vec<IpAddr>, Error> {
     let Some(device) = host_device(previous, owner, host)? else { return Ok(Vec::new()) };
     let Some(link) = host.link(&LinkName::Name(device))? else { return Ok(Vec::new()) };
-    // Not by a route lookup: the kernel creates the route to a new IPv6 address later.
+    // List the link's addresses instead of looking up a local route: the kernel creates the route to a new IPv6 address
+    // with a delay.
     let addresses: Vec<IpAddr> = host.addresses(link.index)?.iter().map(IpNet::addr).collect();
     let mut found = Vec::new();
     for gateway in previous.ips.iter().filter_map(|ip| ip.gateway) {

@@ -12,7 +12,7 @@ pub(crate) struct Attachment {
     pub(crate) device: Option<String>,
     /// Whether the containers of the network can share firewall rules.
     ///
-    /// This requires that one of our drivers attached the container: its DEL removes the shared rules with the last
+    /// This requires that a cnm driver attached the container: its DEL removes the shared rules with the last
     /// container.
     pub(crate) shared: bool,
 }

@@ -8,7 +8,7 @@ use model::{ACCEPT_PUBLISHED_PORTS, Backend, ForwardingBackend, Ingress};
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
 
-/// The driver of the plugin `firewall`: a valid configuration.
+/// The plugin `firewall`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Firewall {
     pub(crate) forwarding_backend: ForwardingBackend,
@@ -51,7 +51,7 @@ impl Default for Firewall {
     }
 }
 
-/// Unlike the reference plugin, reports an unknown backend instead of ignoring it.
+/// Parses the key `backend`. An unknown backend is an error, whereas the reference plugin ignores it.
 fn parse_backend(conf: &Node<'_>) -> Result<ForwardingBackend, Error> {
     match conf.text("backend")? {
         None => Ok(ForwardingBackend::Auto),

@@ -11,7 +11,7 @@ const PCI: &str = "/sys/bus/pci/devices";
 const AUXILIARY: &str = "/sys/bus/auxiliary/devices";
 const ALL_DEVICES: &str = "/sys/devices/";
 
-/// Drivers that leave a network card to a program.
+/// Kernel drivers that hand a network card to a userspace program (DPDK).
 const DPDK_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
 
 /// How a configuration names an interface.
@@ -26,8 +26,8 @@ pub(crate) enum Device {
 }
 
 impl Device {
-    /// Reads the keys. `runtimeConfig.deviceID` replaces `pciBusID`. If several keys are set, the first of this order
-    /// counts, as in the reference plugin.
+    /// Parses the keys that select the device. `runtimeConfig.deviceID` replaces `pciBusID`. As in the reference
+    /// plugin, the first key that is set wins: `device`, `hwaddr`, `kernelpath`, `pciBusID`.
     pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let runtime = request.runtime_config()?;
@@ -68,22 +68,22 @@ impl Device {
         })
     }
 
-    /// Whether the card has a driver that leaves it to a program, so that the kernel has no interface for it. `None` if
-    /// the configuration does not name a PCI device.
+    /// Returns whether the card is bound to a DPDK driver, so that the kernel has no interface for it. `None` if the
+    /// configuration does not name a PCI device.
     pub(crate) fn is_driven_by_program(&self) -> Option<bool> {
         let Self::Pci(address) = self else { return None };
         let driver = fs::read_link(Path::new(PCI).join(address).join("driver")).unwrap_or_default();
         Some(driver.file_name().is_some_and(|name| DPDK_DRIVERS.iter().any(|known| name == *known)))
     }
 
-    /// The name of the interface.
+    /// Finds the device on the host, and returns its interface name.
     pub(crate) fn find(&self, host: &dyn Host) -> Result<String, Error> {
         let missing = |what: String| {
             Error::internal(format!("failed to find host device: {what}"))
                 .with_details("it does not exist, or another container has it; see: ip link show")
         };
         match self {
-            // It may still have the name that it had in an earlier container.
+            // Do not look the name up yet: the interface may still have the name that it had in an earlier container.
             Self::Name(name) => Ok(name.clone()),
             Self::Mac(mac) => {
                 let link = host.links()?.into_iter().find(|link| link.mac == Some(*mac));
@@ -93,7 +93,7 @@ impl Device {
                 .ok_or_else(|| missing(format!("no interface in {}", directory.display()))),
             Self::Pci(address) => {
                 let directory = Path::new(PCI).join(address);
-                // Virtio cards have one more directory.
+                // Virtio cards have their `net` directory one level deeper, in `virtioN`.
                 let below = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
                 let virtio = below
                     .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("virtio")));
@@ -105,7 +105,7 @@ impl Device {
     }
 }
 
-/// Refuses a name that would lead out of its directory.
+/// Refuses a device name that would escape its sysfs directory when it is used in a path.
 fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
     if name.contains('/') || name == "." || name == ".." {
         return Err(Error::config(format!("{key}: expected the name of a device, got {name:?}")));
@@ -113,7 +113,7 @@ fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The first entry of a directory, by name.
+/// Returns the first entry of a directory, by name.
 fn first_entry(directory: &Path) -> Option<String> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).min()

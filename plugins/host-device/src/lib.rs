@@ -10,10 +10,10 @@ use device::Device;
 use model::interface::{assign_interface, link_resources};
 use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};
 
-/// An interface of the host.
+/// A parsed `host-device` configuration: the host interface that is moved into the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostDevice {
-    /// Its name. Empty except for ADD: the container has it then.
+    /// The interface's name on the host. Only ADD looks it up; for other commands it is empty.
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
     is_driven_by_program: bool,

@@ -17,7 +17,8 @@ use model::{
 /// An ipvlan network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipvlan {
-    /// `None` for DEL and GC, which do not need it, and for CHECK if the configuration does not name it.
+    /// The parent interface. `None` for DEL and GC, which do not need it, and for CHECK if the configuration does not
+    /// name it.
     parent: Option<Parent>,
     mode: IpvlanMode,
     flag: IpvlanFlag,
@@ -105,7 +106,7 @@ reference plugin:
     }
 }
 
-/// The key `mode` or `flag`; `None` if it is absent.
+/// Parses the key `mode` or `flag`; `None` if it is absent.
 fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &str) -> Result<Option<T>, Error> {
     let Some(text) = conf.text(key)? else { return Ok(None) };
     text.parse().map(Some).map_err(|error| {
@@ -113,7 +114,7 @@ fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &str) -> Res
     })
 }
 
-/// The only interface of the result of the plugins before this one: it is the parent if the configuration names none.
+/// Returns the name of the only interface in prevResult. That interface is the parent if the configuration names none.
 fn only_interface(previous: &AddResult) -> Result<String, Error> {
     match &previous.interfaces[..] {
         [only] if !only.name.is_empty() => Ok(only.name.clone()),

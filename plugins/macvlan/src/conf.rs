@@ -7,7 +7,7 @@ use cni::{Command, Dns, Error, Request};
 use model::configuration::{MacSource, ignore_invalid_if, is_deleting, mtu, wanted_mac};
 use model::{Context, Mac, MacvlanMode, Netns, Parent};
 
-/// The places of a request that can name the MAC address of an endpoint. If several do, the last one is taken.
+/// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
 
 /// The parent of the endpoints' links.
@@ -17,25 +17,25 @@ pub(crate) enum Uplink {
     Parent(Parent),
     /// A dummy interface that ADD creates for the network (`internal`).
     Internal,
-    /// Not known. DEL and GC do not need the parent, and STATUS cannot see one that is in a sandbox.
+    /// The parent is not known. DEL and GC do not need it, and STATUS cannot see a parent that is in a sandbox.
     Unknown,
 }
 
 /// A macvlan network: a checked configuration, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Macvlan {
-    /// Its name. The names of links that ADD creates on the host are derived from it.
+    /// The network's name. The names of links that ADD creates on the host are derived from it.
     pub(crate) name: String,
     pub(crate) uplink: Uplink,
     pub(crate) mode: MacvlanMode,
     pub(crate) mtu: Option<u32>,
     pub(crate) mac: Option<Mac>,
-    /// `bcqueuelen`: broadcasts that may wait for delivery; `None` leaves it to the kernel.
+    /// `bcqueuelen`: the length of the broadcast queue; `None` is the kernel's default.
     pub(crate) broadcast_queue: Option<u32>,
-    /// `bclim`: how many receivers a multicast address may have without waiting for delivery; `None` leaves it to the
-    /// kernel.
+    /// `bclim`: multicasts with more receivers than this number go through the broadcast queue; `None` is the kernel's
+    /// default.
     pub(crate) broadcast_cutoff: Option<i32>,
-    /// The host gets an address on the network. The reference plugin does not have this key.
+    /// `hostAccess`: whether the host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,
     /// Addresses of the host on the network. If there are none, the host gets the gateway address of an internal
     /// network.
@@ -118,7 +118,7 @@ impl Macvlan {
     }
 }
 
-/// The key `mode`; `None` if it is absent.
+/// Parses the key `mode`; `None` if it is absent.
 fn mode(conf: &Node<'_>) -> Result<Option<MacvlanMode>, Error> {
     let Some(text) = conf.text("mode")? else { return Ok(None) };
     text.parse().map(Some).map_err(|error| {
@@ -126,7 +126,7 @@ fn mode(conf: &Node<'_>) -> Result<Option<MacvlanMode>, Error> {
     })
 }
 
-/// The key `hostAddress`: one address, or a list of addresses.
+/// Parses the key `hostAddress`: one address, or a list of addresses.
 fn host_addresses(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
     let Some(node) = conf.get("hostAddress")? else { return Ok(Vec::new()) };
     match node.value() {

@@ -18,11 +18,11 @@ use crate::Macvlan;
 /// `RT_SCOPE_LINK`: the endpoints are on the link, not behind a gateway.
 const SCOPE_LINK: u8 = 253;
 
-/// The host's own interface `name` on a network.
+/// Describes the macvlan link `name`, through which the host reaches the network's containers.
 pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     let sysctl = |key: &str, value: &str| (key.replace("LINK", name), value.to_owned());
-    // The host has other addresses on the parent. It must neither answer ARP requests for them here, nor send them in
-    // its own requests.
+    // The host has other addresses on the parent. It must neither answer ARP requests for them on this link, nor use
+    // them as the source of its own ARP requests.
     let initial_sysctls = vec![
         sysctl("net/ipv4/conf/LINK/arp_ignore", "1"),
         sysctl("net/ipv4/conf/LINK/arp_announce", "2"),
@@ -60,7 +60,8 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
     Ok(())
 }
 
-/// Refuses an address of the host that is not a free address in the subnet of the endpoint's addresses `leased`.
+/// Checks that the host's `address` is a usable address in the container's subnet, and is not one of the container's
+/// addresses `leased`.
 fn check_address(address: IpAddr, leased: &mut dyn Iterator<Item = &Ip>) -> Result<(), Error> {
     let mut is_in_subnet = false;
     for ip in leased {

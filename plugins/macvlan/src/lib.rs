@@ -104,8 +104,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             if self.uplink == Uplink::Internal {
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
-            // The link works as soon as it is up, so the kernel can announce the addresses then. A bridge port must
-            // forward frames first.
+            // Unlike a bridge port, a macvlan passes frames as soon as it is up. So the kernel can announce the
+            // addresses at that moment.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
                 host_access::complete(&mut join, &self.host_link(), owner, &self.host_addresses, &result.ips)?;
@@ -118,7 +118,7 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
 }
 
 impl Macvlan {
-    /// The parent of the endpoints' links, if it is known.
+    /// Returns the parent of the endpoints' links, if it is known.
     fn parent(&self) -> Option<Parent> {
         match &self.uplink {
             Uplink::Parent(parent) => Some(parent.clone()),
@@ -127,12 +127,13 @@ impl Macvlan {
         }
     }
 
-    /// Name of the dummy interface that is the parent of an internal network. Docker also calls it `dm-` and 12 digits.
+    /// Returns the name of the dummy interface that is the parent of an internal network. Docker also calls it `dm-`
+    /// and 12 digits.
     fn internal_parent(&self) -> String {
         format!("dm-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
 
-    /// Name of the host's own interface on the network (`hostAccess`).
+    /// Returns the name of the host's own interface on the network (`hostAccess`).
     fn host_link(&self) -> String {
         format!("mv-{}", &OwnerTag::short_hash(&self.name)[..12])
     }

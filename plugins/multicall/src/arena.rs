@@ -1,7 +1,8 @@
-//! A memory allocator for short processes. It returns consecutive pieces of a fixed block, and reuses only the last
-//! one. If the block is full, it uses the system's allocator.
+//! A bump allocator for short-lived processes. It hands out consecutive pieces of a fixed block, and can free only the
+//! most recent piece. If the block is full, it falls back to the system allocator.
 //!
-//! Measured on an ADD of the bridge plugin (musl): 451,000 instructions and 153 system calls become 271,000 and 125.
+//! Measured on an ADD of the bridge plugin (musl): instructions drop from 451,000 to 271,000, and system calls from 153
+//! to 125.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::UnsafeCell;
@@ -9,8 +10,8 @@ use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The start and the size of each piece are multiples of this, as with malloc(3). nix relies on it: it casts vectors of
-/// bytes to the headers of control messages.
+/// The start and the size of each piece are multiples of this alignment, as with malloc(3). The crate nix relies on
+/// that when it casts vectors of bytes to the headers of control messages.
 const ALIGNMENT: usize = 16;
 
 /// An allocator with a block of `SIZE` bytes. In a `static`, the kernel provides a page of the block only when it is
@@ -25,7 +26,7 @@ pub struct Arena<const SIZE: usize> {
 }
 
 impl<const SIZE: usize> Arena<SIZE> {
-    /// An allocator with an empty block.
+    /// Returns an allocator with an empty block.
     #[must_use]
     pub const fn empty() -> Self {
         let block = UnsafeCell::new(MaybeUninit::zeroed());
@@ -36,7 +37,7 @@ impl<const SIZE: usize> Arena<SIZE> {
         self.block.get().cast()
     }
 
-    /// Whether a pointer is in the block.
+    /// Returns whether a pointer is in the block.
     fn contains(&self, pointer: *mut u8) -> bool {
         (self.base().addr()..self.base().addr() + SIZE).contains(&pointer.addr())
     }
@@ -56,7 +57,7 @@ impl<const SIZE: usize> Arena<SIZE> {
         }
     }
 
-    /// The offset after a piece of the block.
+    /// Returns the offset after a piece of the block.
     fn end(&self, pointer: *mut u8, size: usize) -> usize {
         pointer.addr() - self.base().addr() + size.next_multiple_of(ALIGNMENT)
     }
@@ -94,11 +95,11 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
     }
 
-    /// Not inlined, because the plugins drop values in 7,000 places, and each copy would have 50 bytes.
+    /// Frees a piece. Not inlined: the plugins drop values in 7,000 places, and each inlined copy would add 50 bytes.
     #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         if !self.contains(pointer) {
-            // SAFETY: it came from the system's allocator, with this layout.
+            // SAFETY: the pointer came from the system's allocator, with this layout.
             return unsafe { System.dealloc(pointer, layout) };
         }
         // Only the last piece can be used again. Others stay reserved until the process ends.
@@ -108,7 +109,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if !self.contains(pointer) {
-            // SAFETY: it came from the system's allocator, with this layout.
+            // SAFETY: the pointer came from the system's allocator, with this layout.
             return unsafe { System.realloc(pointer, layout, size) };
         }
         let (end, grown) = (self.end(pointer, layout.size()), self.end(pointer, size));
@@ -201,7 +202,7 @@ mod tests {
             let first = arena.alloc(layout(32, 8));
             first.write_bytes(7, 32);
             arena.dealloc(first, layout(32, 8));
-            // Half of it was used before.
+            // Half of the new piece was used before.
             let second = arena.alloc_zeroed(layout(64, 8));
             assert_eq!(second, first);
             assert!(zero(second, 64));

@@ -12,25 +12,26 @@ use crate::mappings::{self, Mapping, Unusable, is_nerdctl};
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
 const MARK_BIT: u8 = 13;
 
-/// The most ports of a container with `ingress`. Each host of the overlay has firewall elements for each of them.
+/// The maximum number of ingress ports of a container. Every port costs nftables elements on every host of the overlay.
 const MAX_INGRESS_PORTS: usize = 20_000;
 
-/// The host ports that nerdctl chooses by itself. Before 2.1.6, it looks for used ones only in the rules of iptables.
+/// The range from which nerdctl picks host ports automatically. Before 2.1.6, nerdctl detects used ports only in
+/// iptables rules.
 const NERDCTL_PORTS: RangeInclusive<u16> = 49_153..=60_999;
 
-/// The driver of the plugin `portmap`: a valid configuration.
+/// The plugin `portmap`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Portmap {
-    /// `None` if no rules have to be created.
+    /// The firewall backend that publishes the ports. `None` if no rules have to be created.
     pub(crate) backend: Option<Backend>,
-    /// iptables has the ports, too, so that nerdctl finds them.
+    /// Whether the ports are also published in iptables, where nerdctl looks for used ports.
     pub(crate) copies_to_iptables: bool,
     pub(crate) masquerade: Hairpin,
     pub(crate) mark: SetMark,
-    /// Those for IPv4 and for IPv6.
+    /// The keys `conditionsV4` and `conditionsV6`, indexed by address family.
     pub(crate) conditions: [Vec<String>; 2],
     pub(crate) mappings: Vec<Mapping>,
-    /// All hosts of the overlay publish the ports.
+    /// Whether the ports are published on all hosts of the overlay (routing mesh).
     pub(crate) ingress: bool,
     /// See [`model::Publication::may_wait`].
     pub(crate) may_wait: bool,
@@ -69,7 +70,8 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // nerdctl refuses a port that it finds in the rules of the reference plugin.
+            // Refuse a used port for nerdctl: with the reference plugin, nerdctl finds the port in iptables and refuses
+            // it itself.
             may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
             unusable: Unusable::of(request)?,
         };
@@ -88,7 +90,8 @@ impl Portmap {
         Ok(parsed)
     }
 
-    /// The value of `backend`, or the only backend that supports the other keys. `None` if both backends are possible.
+    /// Returns the value of `backend`, or the only backend that supports the other keys. `None` if both backends are
+    /// possible.
     fn requested_backend(&self, conf: &Node<'_>) -> Result<Option<Backend>, Error> {
         let parse = |name: &str| {
             let unknown = || format!("unrecognized backend {name:?} (nftables or iptables)");
@@ -112,16 +115,17 @@ impl Portmap {
     }
 }
 
-/// The backend that the host prefers, unless kube-proxy needs the rules of iptables.
+/// Returns the backend that the host prefers, unless kube-proxy needs the rules of iptables.
 fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
-    // With IPVS, kube-proxy gives this link the addresses of all services. Only its rules of iptables tell them from
-    // those of the host: they accept packets to services before the rules of the iptables backend.
+    // In IPVS mode, kube-proxy assigns all service addresses to `kube-ipvs0`, so they look like host addresses and
+    // would match published ports. Only the iptables backend avoids that: kube-proxy's iptables rules accept service
+    // traffic before the port rules see it.
     let has_ipvs = context.host.link(&LinkName::Name("kube-ipvs0".into()))?.is_some();
     let by_iptables = has_ipvs && (context.can_use)(Backend::Iptables);
     Ok(if by_iptables { Backend::Iptables } else { (context.preferred_backend)() })
 }
 
-/// Checks that a container does not have more ingress ports than all hosts should carry.
+/// Checks that a container has at most [`MAX_INGRESS_PORTS`] ingress ports.
 fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Error> {
     let count = mappings.iter().filter(|mapping| mapping.port.address().is_none()).count();
     if count <= MAX_INGRESS_PORTS || request.command == Command::Check {
@@ -152,8 +156,8 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     }
 }
 
-/// The backend in whose syntax the conditions are written. `first` is the first word: options of iptables begin with
-/// `-` or `!`.
+/// Returns the backend in whose syntax the conditions are written. `first` is the first word: options of iptables begin
+/// with `-` or `!`.
 fn condition_syntax(first: &str) -> Backend {
     if first.starts_with(['-', '!']) { Backend::Iptables } else { Backend::Nftables }
 }

@@ -105,11 +105,12 @@ If another container has a port already, this one gets it when that container is
     }
 }
 
-/// What the sandbox needs, so that connections through other hosts reach the container, and its answers come back.
+/// Returns the sandbox's resources for the routing mesh: they accept connections that other hosts forward, and route
+/// the replies back.
 fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &owner.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
-    // The default route may lead to another network of the container.
+    // Replies need source-based routing, because the container's default route may lead to another network.
     let routing = SourceRouting { link: owner.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
 
     let first = |family: Family| ips.iter().map(|ip| ip.address.addr()).find(|address| Family::of(*address) == family);
@@ -146,7 +147,7 @@ fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> 
     }
 }
 
-/// The sysctl that lets 127.0.0.1 use the published ports.
+/// Returns the sysctl that lets 127.0.0.1 use the published ports.
 ///
 /// The replies arrive at the bridge with the destination 127.0.0.1. The kernel drops them unless `route_localnet` is 1.
 fn route_localnet(publication: &Publication) -> Option<SharedResource> {

@@ -16,14 +16,15 @@ pub(crate) struct Mapping {
     pub(crate) port: PublishedPort,
 }
 
-/// What becomes of an entry that cannot be published.
+/// How to handle a port mapping that cannot be published, from strictest to most lenient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unusable {
     /// ADD fails: the user has asked for this port in this network.
     Refuse,
-    /// ADD leaves it out, like the reference plugin. Runtimes pass all ports of a container to each of its networks.
+    /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
+    /// container to each of its networks.
     Warn,
-    /// Later commands leave it out, too.
+    /// Commands other than ADD skip the mapping silently.
     Ignore,
 }
 
@@ -46,9 +47,9 @@ impl Unusable {
     }
 }
 
-/// Parses and validates the list. Duplicates are removed.
+/// Parses and validates `runtimeConfig.portMappings`. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
-    // 0.0.0.0 is Docker's default value, with which it publishes ports at all addresses, also those of IPv6.
+    // Treat 0.0.0.0 as unset: it is Docker's default, with which Docker publishes ports at all IPv4 and IPv6 addresses.
     let default = host_address(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
 
@@ -59,7 +60,8 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         if Unusable::of(request)? == Unusable::Refuse {
             host_address(&node, "hostIP")?;
         }
-        // A key of the map can still stand for two different ports: 0.0.0.0 and :: both have no address here.
+        // Mappings for 0.0.0.0 and for :: have the same key in this map but do not conflict, so also compare their
+        // address families.
         let same_host_port = by_host_port.entry((port.protocol, port.port, port.address())).or_default();
 
         let overlaps =
@@ -80,17 +82,17 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         }
     }
 
-    // iptables uses the first rule that matches, so ports with a host address must come before those without.
+    // iptables uses the first rule that matches, so ports with a host address must come before ports without one.
     mappings.sort_by_key(|mapping| mapping.port.address().is_none());
     Ok(mappings)
 }
 
-/// Whether nerdctl has sent the request.
+/// Returns whether nerdctl has sent the request.
 pub(crate) fn is_nerdctl(request: &Request) -> bool {
     request.args.contains("NERDCTL_CNI_DHCP_HOSTNAME=")
 }
 
-/// Whether the user has named no address of the host. Then nerdctl sends 0.0.0.0.
+/// Returns whether the user gave no `hostIP` for a mapping. nerdctl sends 0.0.0.0 in that case.
 fn has_no_address(request: &Request, node: &Node<'_>) -> bool {
     match node.ip("hostIP") {
         Ok(Some(host)) => host == Ipv4Addr::UNSPECIFIED && is_nerdctl(request),
@@ -98,7 +100,7 @@ fn has_no_address(request: &Request, node: &Node<'_>) -> bool {
     }
 }
 
-/// Parses an entry. `default` is the address of the host if the entry names none.
+/// Parses an entry of `portMappings`. If `default` is set, it is used instead of the entry's `hostIP`.
 fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPort, Error> {
     let protocol = node.text("protocol")?.unwrap_or("tcp").to_ascii_lowercase();
     let protocol =
@@ -112,7 +114,8 @@ fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPo
     })
 }
 
-/// Parses an address of the host other than `::1`, at which only clients with another source address reach a port.
+/// Parses a host address at which ports are published. Refuses `::1`, because the kernel does not forward packets that
+/// come from this address.
 fn host_address(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
     match node.ip(key)? {
         Some(IpAddr::V6(host)) if host.is_loopback() => Err(node
@@ -133,7 +136,7 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
     }
 }
 
-/// The ports that can be published for a container with these addresses.
+/// Returns the ports that can be published for a container with these addresses.
 ///
 /// nerdctl sends `0.0.0.0` with each port, so in a network without IPv4 it stands for all addresses of the host.
 ///
@@ -146,7 +149,8 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
     let mut ports: Vec<PublishedPort> = fitting.into_iter().map(|mapping| mapping.port.clone()).collect();
 
     for Mapping { index, port } in of_other_family {
-        // With `192.0.2.1:80` and `[::]:80`, the first one says where IPv4 has the port, and the container has no IPv6.
+        // Skip a wildcard mapping of a family that the container lacks if another mapping already publishes the port:
+        // `[::]:80` next to `192.0.2.1:80`, for a container without IPv6.
         let has_other = ports.iter().any(|other| (other.protocol, other.port) == (port.protocol, port.port));
         match port.host {
             Some(host) if host.is_unspecified() && has_other => {}
@@ -157,7 +161,7 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
                      {right} addresses only"
                 ))
                 .with_details(format!("use an {right} address of the host, or give the network an {wrong} subnet"));
-                // Earlier versions have accepted `::`.
+                // For `::`, warn instead of failing, because earlier releases accepted it.
                 if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable }.report(error)?;
             }
             _ => ports.push(PublishedPort { host: None, ..port.clone() }),

@@ -16,7 +16,7 @@ use model::{
 
 /// The host's ends of all veth pairs, in the form of a wildcard for firewall rules: see [`Owner::host_link`].
 const HOST_LINKS: &str = "veth*";
-/// `RT_SCOPE_LINK`: the destination is directly behind the link.
+/// `RT_SCOPE_LINK`: the destination is on-link.
 const SCOPE_LINK: u8 = 253;
 /// `RT_SCOPE_HOST`, which the reference plugin gives the host's routes to containers.
 const SCOPE_HOST: u8 = 254;
@@ -27,7 +27,7 @@ pub struct Ptp {
     mtu: Option<u32>,
     masquerade: Option<Backend>,
     ipam: Option<String>,
-    /// Replaces the DNS settings of the IPAM plugin.
+    /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     dns: Option<Dns>,
 }
 
@@ -67,8 +67,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
         let port = owner.host_link();
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
-        // Router advertisements of a container must not configure the host, so the link is brought up after this is
-        // set.
+        // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
+        // host.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{port}/accept_ra"), "0".to_owned())];
         let group = network_group(&owner.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&port, peer) };
@@ -93,8 +93,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 
         let mut endpoint = Vec::new();
         if has_family(&result.ips, Family::V6) {
-            // The host needs its link-local address to ask for the container's MAC address. So the first connections
-            // would wait until duplicate address detection has finished.
+            // Disable duplicate address detection: the host needs its link-local address for neighbour discovery, so
+            // the detection would delay the first connections.
             let key = format!("net/ipv6/conf/{port}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
@@ -114,7 +114,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
     }
 }
 
-/// The sandbox's end: everything but the gateway is behind the gateway, also the rest of the subnet.
+/// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet
+/// is routed through the gateway.
 fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
     for mut resource in link_resources(link, lease, true) {
@@ -126,7 +127,8 @@ fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
         let is_up = matches!(resource, Resource::Up { .. });
         resources.push(resource);
 
-        // Routes can be added when the link is up, and those of the lease need the route to the gateway.
+        // Insert the routes to the gateway and the subnet right after the link is up, because the lease's routes depend
+        // on them.
         if is_up {
             let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
             resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));
@@ -135,7 +137,7 @@ fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
     resources
 }
 
-/// The sandbox's routes to the gateway of an address, and by the gateway to its subnet.
+/// Returns the container's two routes for an address: on-link to the gateway, and through the gateway to the subnet.
 fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     let (gateway, source) = (ip.gateway?, Some(ip.address.addr()));
     Some([
@@ -144,12 +146,13 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     ])
 }
 
-/// Whether a next hop is in a subnet of the lease, but not its gateway. No route says that it is on the link.
+/// Returns whether a next hop is in a subnet of the lease, but is not its gateway. Such a hop has no on-link route, so
+/// routes through it need the flag `onlink`.
 fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
     lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
 }
 
-/// The host's end: it has the gateway's address, and the container is behind it.
+/// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.
 fn on_host(link: &str, ip: &Ip) -> Vec<Resource> {
     let (netns, link) = (Netns::Host, || link.to_owned());
     let address = ip.gateway.map(|gateway| Address::new(IpNet::from(gateway), true));

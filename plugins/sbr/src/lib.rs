@@ -1,5 +1,5 @@
-//! The CNI plugin `sbr`, source-based routing: a container with several interfaces answers by the interface that has
-//! the address.
+//! The CNI plugin `sbr`, source-based routing: a container with several interfaces sends each packet through the
+//! interface that has the packet's source address.
 
 #![forbid(unsafe_code)]
 
@@ -11,11 +11,11 @@ use model::configuration::{ignore_invalid_if, is_deleting};
 use model::interface::addresses_of;
 use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Resource, Source, SourceRouting};
 
-/// The driver of the plugin `sbr`: a valid configuration.
+/// The plugin `sbr`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceRouter {
     table: Option<u32>,
-    /// At most one of each address family.
+    /// The key `gateways`: at most one next hop for each address family.
     gateways: Vec<IpAddr>,
     kept: KeptRoutes,
 }
@@ -66,7 +66,8 @@ Keys:
 }
 
 impl SourceRouter {
-    /// The next hop for packets from an address: that of the key `gateways`, of the default route, or of the address.
+    /// Returns the next hop for packets from `ip`. In order of preference: an entry of the key `gateways`, the default
+    /// route's gateway, or the gateway listed with `ip`.
     fn gateway(&self, ip: &Ip, previous: &AddResult) -> Option<IpAddr> {
         let configured = self.gateways.iter().find(|gateway| gateway.is_ipv4() == ip.address.addr().is_ipv4());
         let of_default_route = previous
@@ -78,7 +79,7 @@ impl SourceRouter {
     }
 }
 
-/// The key `gateways`.
+/// Parses the key `gateways`.
 fn gateways(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
     let list = conf.list("gateways")?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
     let v4 = list.iter().filter(|gateway| gateway.is_ipv4()).count();

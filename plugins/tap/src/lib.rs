@@ -11,7 +11,7 @@ use model::{
     network_group,
 };
 
-/// The places of a request that can name the MAC address. If several do, the last one is taken.
+/// Where a request can specify the tap's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
 
 /// A network of taps.

@@ -10,10 +10,10 @@ use std::io;
 use cni::{Code, Error};
 use regex_lite::Regex;
 
-/// The path cannot be configured, as with the reference plugin.
+/// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
 const FILE: &str = "/etc/cni/tuning/allowlist.conf";
 
-/// Reads the file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
+/// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
 ///
 /// # Errors
 /// Code 5 if the file exists but cannot be read.

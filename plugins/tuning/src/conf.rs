@@ -14,7 +14,7 @@ const DIRECTORY: &str = "/run/cni/tuning";
 const MAC_SOURCES: &[MacSource] =
     &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig, MacSource::ArgsCni];
 
-/// The driver of the plugin `tuning`: a valid configuration.
+/// The plugin `tuning`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tuner {
     /// Paths below `/proc/sys`, and their values.
@@ -22,7 +22,7 @@ pub struct Tuner {
     pub(crate) attributes: Attributes,
     /// `unreachable`: subnets to which the container cannot send packets.
     pub(crate) unreachable: Vec<IpNet>,
-    /// `dataDir`.
+    /// `dataDir`: the directory in which the link's original settings are saved.
     pub(crate) directory: String,
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
     let directory = conf.text("dataDir")?.unwrap_or(DIRECTORY).to_owned();
     if is_deleting(request.command) {
-        // These commands need only the saved values. An invalid configuration must not prevent the cleanup.
+        // DEL and GC need only the saved values. An invalid configuration must not prevent the cleanup.
         return Ok(Tuner { directory, ..Tuner::default() });
     }
     let args = request.args_cni()?;
@@ -53,7 +53,7 @@ struct SysctlEntry<'a> {
     value: Node<'a>,
 }
 
-/// The sysctls of all sources. Later ones override earlier ones.
+/// Returns the sysctls of all sources. Later ones override earlier ones.
 fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Error> {
     let mut all = Vec::new();
     for (source, node) in sources.iter().enumerate() {

@@ -2,7 +2,7 @@
 
 /// Directories below `/proc/sys/net/ipv4` and `ipv6` that contain a directory for each interface.
 const INTERFACE_DIRECTORIES: [&str; 2] = ["conf", "neigh"];
-/// The first occurrence in a name is replaced by the name of the container's interface.
+/// The placeholder for the container's interface in a sysctl name. Only its first occurrence is replaced.
 const PLACEHOLDER: &str = "IFNAME";
 
 /// Returns the path of the sysctl `key` for the interface `ifname`, or `None` if it is not below `net/`.

@@ -11,10 +11,10 @@ use model::{
     SharedResource, network_group,
 };
 
-/// A VLAN of a master.
+/// A parsed `vlan` configuration: one VLAN on a parent interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vlan {
-    /// `None` for DEL and GC, which do not need it.
+    /// The parent interface. `None` for DEL and GC, which do not need it.
     master: Option<Parent>,
     id: u16,
     mtu: Option<u32>,
@@ -40,7 +40,7 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         }
         Ok(Self {
             master: master.map(|name| Parent { name: name.to_owned(), netns }),
-            // VLAN 0 has only a priority: its frames belong to the network of the master.
+            // VLAN id 0 is valid: its frames carry only a priority tag, and belong to the parent's untagged network.
             id: ignore_invalid_if(deleting, conf.number("vlanId", 0..=4094))?.unwrap_or_default(),
             mtu: ignore_invalid_if(deleting, mtu(&conf))?,
             ipam: request.ipam_type()?.map(str::to_owned),

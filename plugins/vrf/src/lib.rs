@@ -8,10 +8,10 @@ use model::configuration::{ignore_invalid_if, is_deleting, link_name};
 use model::interface::{addresses_of, link_resources};
 use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Owner, Resource, VrfPort};
 
-/// The driver of the plugin `vrf`: a valid configuration.
+/// The plugin `vrf`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vrf {
-    /// `None` only for DEL and GC, if the configuration has become invalid.
+    /// The VRF's name. `None` only for DEL and GC, if the configuration has become invalid.
     name: Option<String>,
     table: Option<u32>,
 }

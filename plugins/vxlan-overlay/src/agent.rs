@@ -18,7 +18,7 @@ use crate::upgrade;
 const ADVICE: &str =
     "start it with: systemctl start overlay-agent; `cnm status` says why it does not run; or list the hosts in peers";
 
-/// The network, as the configuration of this host defines it.
+/// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct Check<'a> {
     pub(crate) vxlan: &'a Vxlan,
     pub(crate) local_source: LocalSource,
@@ -34,7 +34,10 @@ pub(crate) struct Check<'a> {
 pub(crate) struct Response {
     /// See [`upgrade::has_previous_layout`].
     pub(crate) has_previous_layout: bool,
-    /// `None`: the host's address selects them, because the agent is 1d1cf5d or has never run, or nothing is divided.
+    /// The host subnets that the agent has claimed. `None` if no subnet is divided, or if the tunnel address selects
+    /// the host subnets because the agent has never run.
+    ///
+    /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets either.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
@@ -42,8 +45,8 @@ impl Check<'_> {
     /// Lets the agent check the network, and asks for the host subnets, before a container gets an address.
     ///
     /// ADD also works without the agent, if this host has its host subnets already: containers of this host reach each
-    /// other, and the other hosts learn about them when the agent is started. A pod is refused instead: it would be
-    /// ready, and get connections of services that do not arrive.
+    /// other, and the other hosts learn about them when the agent is started. A Kubernetes pod is refused instead: it
+    /// would count as ready although service traffic from other nodes cannot reach it.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
         let response = send(context, &self.to_agent_request(request)?)
             .map_err(|error| error.to_string())
@@ -96,16 +99,17 @@ impl Check<'_> {
         }))
     }
 
-    /// Whether this host has got another address while it had no container in the network. It may have been away, and
-    /// replaced by a host that has its host subnets now. `saved` is the agent's file of the network.
+    /// Returns whether this host's tunnel address has changed while it had no container in the network. The host may
+    /// then have been offline, and another host may have taken over its host subnets. `saved` is the content of the
+    /// agent's state file for the network.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
         parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
             && matches!(context.host.link(&device), Ok(None))
     }
 
-    /// Reads the host subnets that the agent has saved, because it does not run. `None`: the host's address selects
-    /// them.
+    /// Reads the host subnets from the agent's state file, for use while the agent does not run. Returns `None` if the
+    /// tunnel address selects the host subnets instead.
     ///
     /// # Errors
     /// If this host has no host subnet yet, or another host may have it now.
@@ -113,7 +117,8 @@ impl Check<'_> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // The configuration has the ranges, but the gateway must keep the MAC address that the other hosts know.
+            // No host subnet is needed, because the configuration has fixed ranges. Still use the file: the gateway
+            // must keep the MAC address that the other hosts know.
             return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
         }
 
@@ -135,7 +140,8 @@ impl Check<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // No agent that claims host subnets has ever run on this host.
+        // Without the file `id`, no agent has ever claimed host subnets on this host, so the tunnel address selects
+        // them.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -146,7 +152,8 @@ impl Check<'_> {
     }
 }
 
-/// The tunnel address that the agent chooses for a network. If it does not run, the last one of the network.
+/// Returns the tunnel address that the agent chooses for a network. If the agent does not run, returns the address that
+/// it saved last.
 pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> {
     if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
         return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
@@ -154,7 +161,7 @@ pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> 
     parse_tunnel_address(&read_state_file(context, &format!("{vni}.json"))?.1)
 }
 
-/// The tunnel address in the agent's file of a network.
+/// Returns the tunnel address in the agent's file of a network.
 fn parse_tunnel_address(saved: &str) -> Option<IpAddr> {
     Node::root(&Json::parse(saved.as_bytes()).ok()?).object("tunnel").ok()??.ip("address").ok()?
 }
@@ -172,7 +179,7 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
     })
 }
 
-/// Parses the file of a network. `None` if it has no host subnets, or their claim has expired.
+/// Parses the agent's state file for a network. `None` if it has no host subnets, or their claim has expired.
 fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);

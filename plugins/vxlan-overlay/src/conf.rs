@@ -19,7 +19,7 @@ const DEFAULT_PORT: u16 = 4789;
 /// The smallest MTU that the kernel accepts (`ETH_MIN_MTU`), in bytes.
 const MIN_MTU: u32 = 68;
 
-/// The driver of the plugin `vxlan-overlay`: a valid configuration.
+/// The plugin `vxlan-overlay`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Overlay {
     /// The bridge to which the containers and the VXLAN device are connected.
@@ -30,10 +30,11 @@ pub struct Overlay {
     pub(crate) underlay: Option<String>,
     /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces from which the firewall accepts VXLAN packets while no list of hosts exists. Empty if
-    /// `overlay-agent` writes the list, except for its own interface.
+    /// The interfaces from which the firewall accepts VXLAN packets until the control plane has listed the other hosts.
+    /// With a current `overlay-agent` this is empty, or the WireGuard device if the network is encrypted.
     pub(crate) sender_devices: Vec<String>,
-    /// They refuse packets to the subnets of a VPN while its interface is down.
+    /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
+    /// route while the VPN is down.
     pub(crate) last_resorts: Vec<Route>,
     /// The container's name, if the runtime has passed one.
     pub(crate) container_name: Option<String>,
@@ -41,7 +42,7 @@ pub struct Overlay {
     pub(crate) subnets: Option<Subnets>,
     /// The MAC address that `overlay-agent` has chosen for this host's gateway.
     claimed_gateway_mac: Option<Mac>,
-    /// Ports of containers are published on every host.
+    /// `ingress`: whether the ports of containers are published on every host.
     pub(crate) ingress: bool,
     /// `podNetwork`: the containers are pods of Kubernetes.
     pub(crate) pod_network: bool,
@@ -51,9 +52,9 @@ pub struct Overlay {
     pub(crate) skip_ip_forward: bool,
 }
 
-/// Checks that the other keys allow `ingress`. The last ones are whether the host is a gateway, and its subnets.
+/// Checks that the rest of the configuration allows `ingress`.
 fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Option<&Subnets>) -> Result<(), Error> {
-    // Another IPAM plugin than host-local may divide the subnet itself.
+    // `subnets` is `None` with an IPAM plugin other than host-local, which may divide the subnet itself.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
@@ -84,7 +85,8 @@ impl Overlay {
         let vni =
             vni.ok_or_else(|| conf.missing("vni", "expected the VXLAN network identifier, the same on all hosts"))?;
         let mut bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
-        // Containers that 1d1cf5d or 6580995 has connected may not have it, so CHECK does not demand it.
+        // COMPAT(0.1.0-beta): hairpin mode is the default only for ADD. CHECK must not require it, because containers
+        // that 0.1.0-alpha or 0.1.0-beta attached may lack it.
         if request.command == Command::Add && conf.optional_flag("hairpinMode")?.is_none() {
             bridge = bridge.with_hairpin();
         }
@@ -181,7 +183,8 @@ impl Overlay {
         })
     }
 
-    /// The configuration for DEL and GC, which need the names of the devices, and whether there is a control plane.
+    /// Returns the configuration for DEL and GC, which need the names of the devices, and whether there is a control
+    /// plane.
     ///
     /// A missing underlay or an invalid key must not prevent the cleanup.
     fn for_removal(request: &Request, vni: u32, bridge: Bridge) -> Self {
@@ -206,18 +209,18 @@ impl Overlay {
         }
     }
 
-    /// The name of the VXLAN device.
+    /// Returns the name of the VXLAN device.
     pub(crate) fn device(&self) -> String {
         format!("vx{}", self.vxlan.vni)
     }
 
-    /// Whether each host has a gateway address of its own. Otherwise all hosts have the same, and a container keeps its
-    /// gateway when it moves, but hosts do not reach the containers of other hosts.
+    /// Returns whether each host has a gateway address of its own. Otherwise all hosts have the same, and a container
+    /// keeps its gateway when it moves, but hosts do not reach the containers of other hosts.
     pub(crate) fn has_own_gateway(&self) -> bool {
         self.peers.control_plane().is_some() || self.subnets.is_some()
     }
 
-    /// The MAC address of the gateway. Hosts with the same gateway address also have the same MAC address.
+    /// Returns the MAC address of the gateway. Hosts with the same gateway address also have the same MAC address.
     pub(crate) fn gateway_mac(&self) -> Mac {
         if self.has_own_gateway() {
             let last_bytes = match self.vxlan.local {
@@ -231,8 +234,9 @@ impl Overlay {
     }
 }
 
-/// The tunnel address for a network of `overlay-agent`: that of its VXLAN device, so that running containers keep it,
-/// or else that of the agent.
+/// Returns the preferred tunnel address of a network that uses `overlay-agent`. If the VXLAN device exists, that is the
+/// device's address, so that running containers stay connected. Otherwise the agent chooses, unless the configuration
+/// names an underlay.
 fn preferred_address(context: &Context<'_>, vni: u32, conf: &UnderlayConf) -> Result<Option<IpAddr>, Error> {
     let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
     Ok(match device.map(|device| device.kind) {

@@ -40,7 +40,7 @@ const OWN_KEYS: [&str; 13] = [
     "podNetwork",
 ];
 
-/// Those of `bridge`, then those of the overlay.
+/// All configuration keys of the plugin: the keys of `bridge`, followed by [`OWN_KEYS`].
 const KEYS: [&str; Bridge::KEYS.len() + OWN_KEYS.len()] = {
     let mut keys = [""; Bridge::KEYS.len() + OWN_KEYS.len()];
     let mut at = 0;
@@ -94,9 +94,10 @@ the VXLAN device are deleted with the last container.";
         for resource in &mut network.resources {
             if let SharedResource::Link(bridge) = resource {
                 // Another network of this host may have the same subnet. Without arp_ignore the host would answer ARP
-                // requests on this bridge for its address on the other one.
+                // requests on this bridge for its address on the other network's bridge.
                 bridge.initial_sysctls.push((format!("net/ipv4/conf/{}/arp_ignore", bridge.name), "1".to_owned()));
-                // The response of a service must get the service's address again, also if the bridge forwards it.
+                // Bridged frames between pods must pass netfilter, so that replies from a Kubernetes service get their
+                // DNAT reversed.
                 bridge.nf_call_iptables = self.pod_network;
                 if self.bridge.is_gateway() {
                     bridge.mac = Some(self.gateway_mac());
@@ -133,7 +134,8 @@ the VXLAN device are deleted with the last container.";
         network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
         // The VXLAN device is brought up last. If it is up, another process has finished configuring it.
         network.resources.push(SharedResource::Up { link: name });
-        // The host sends connections to the containers of others.
+        // With ingress or pods, the network stays without local containers: the host still forwards connections to
+        // containers on other hosts.
         Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress || self.pod_network, ..network }
     }
 
@@ -192,7 +194,8 @@ the VXLAN device are deleted with the last container.";
 }
 
 impl Overlay {
-    /// What the addresses add to the bridge and to the container.
+    /// Describes the bridge's and the container's resources for a lease. With `ipv4Only`, the container gets no IPv6
+    /// addresses and routes.
     ///
     /// The host gets its IPv6 gateway also for a container without IPv6: all hosts must have the same subnets.
     fn join_bridge(&self, owner: &Owner, sandbox: &str, mut lease: AddResult) -> Result<Join, Error> {
@@ -206,7 +209,7 @@ impl Overlay {
         Ok(Join { network, ..self.bridge.join(owner, sandbox, lease)? })
     }
 
-    /// The forwarding database of the VXLAN device.
+    /// Returns the forwarding database of the VXLAN device.
     ///
     /// If all hosts are gateways with the same MAC address, a static entry says that this MAC is on this host. An ARP
     /// request of a container reaches the gateways of all hosts, and all of them answer. The kernel drops the answers
@@ -221,7 +224,7 @@ impl Overlay {
 }
 
 /// Disables the learning of MAC addresses on the port of an endpoint. Its static entry is enough. Otherwise a container
-/// could send a frame with the MAC address of another one, and the control plane would redirect the traffic of that one
+/// could send a frame with another container's MAC address, and the control plane would redirect the victim's traffic
 /// on all hosts.
 fn disable_learning(resources: &mut Vec<Resource>, port: &str) {
     for resource in &mut *resources {

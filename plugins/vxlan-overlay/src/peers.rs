@@ -67,7 +67,7 @@ impl Peers {
         }
     }
 
-    /// The addresses of all hosts, or the multicast group.
+    /// Returns the addresses of all hosts, or the multicast group.
     pub(crate) fn hosts(&self) -> Vec<IpAddr> {
         match self {
             Self::Flood(hosts) => hosts.clone(),
@@ -77,17 +77,17 @@ impl Peers {
         }
     }
 
-    /// The multicast group that the VXLAN device joins.
+    /// Returns the multicast group that the VXLAN device joins.
     pub(crate) const fn group(&self) -> Option<IpAddr> {
         if let Self::Group(group) = self { Some(*group) } else { None }
     }
 
-    /// Whether the kernel learns from received frames which MAC address is on which host.
+    /// Returns whether the kernel learns from received frames which MAC address is on which host.
     pub(crate) const fn learns(&self) -> bool {
         matches!(self, Self::Flood(_) | Self::Group(_))
     }
 
-    /// Which frames without a known destination are sent to the other hosts.
+    /// Returns which frames without a known destination are sent to the other hosts.
     pub(crate) const fn flood(&self) -> Flood {
         match self {
             Self::Flood(_) | Self::Group(_) => Flood::All,
@@ -96,7 +96,7 @@ impl Peers {
         }
     }
 
-    /// The daemon that advertises where containers are, if there is one.
+    /// Returns the daemon that advertises where containers are, if there is one.
     pub(crate) const fn control_plane(&self) -> Option<ControlPlane> {
         if let Self::ControlPlane(daemon) = self { Some(*daemon) } else { None }
     }
@@ -116,10 +116,10 @@ impl Peers {
         }
     }
 
-    /// The forwarding entries for the VXLAN device.
+    /// Returns the forwarding entries for the VXLAN device.
     ///
-    /// Each listed container needs two entries. The one of the bridge sends its frames to the VXLAN port. The one of
-    /// the VXLAN device names the host.
+    /// Each listed container needs two entries. The bridge's entry sends the container's frames to the VXLAN port. The
+    /// VXLAN device's entry names the host.
     pub(crate) fn fdb(&self) -> Vec<FdbEntry> {
         match self {
             Self::Flood(hosts) => hosts.iter().map(|host| FdbEntry::flood_to(*host)).collect(),
@@ -131,13 +131,13 @@ impl Peers {
         }
     }
 
-    /// The neighbour entries of the bridge, from which it answers ARP and neighbour discovery.
+    /// Returns the neighbour entries of the bridge, from which it answers ARP and neighbour discovery.
     pub(crate) fn neighbours(&self) -> Vec<Neighbour> {
         if let Self::Static { neighbours, .. } = self { neighbours.clone() } else { Vec::new() }
     }
 }
 
-/// Whether a key has a value other than `null`.
+/// Returns whether a key has a value other than `null`.
 pub(crate) fn is_set(conf: &Node<'_>, key: &str) -> bool {
     conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()))
 }

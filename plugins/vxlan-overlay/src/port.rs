@@ -7,7 +7,8 @@ use model::{Context, Link, LinkKind, Vxlan};
 
 use crate::underlay::kernel_error;
 
-/// Fails if the kernel would not create the VXLAN device, or not bring it up. Ordinary VXLAN devices share their port.
+/// Checks that no other device or program blocks the overlay's UDP port or VNI, which would keep the VXLAN device from
+/// being created or brought up. Ordinary VXLAN devices with different VNIs can share a port.
 pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan) -> Result<(), Error> {
     let Vxlan { vni, port, local, .. } = *vxlan;
     let links = context.host.links().map_err(kernel_error)?;
@@ -23,7 +24,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     };
     for device in devices.iter().filter(|device| device.name != format!("vx{vni}")) {
         let LinkKind::Vxlan(other) = device.kind else { continue };
-        // A device with `external` has sockets of both address families.
+        // A device in `external` mode has VNI 0, and sockets of both address families.
         let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
         let advice = format!("delete {} if nothing needs it", device.name);
         if has_same_family && device.up && device.has_exclusive_port {
@@ -34,14 +35,15 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         }
     }
 
-    // The socket of a deleted device stays for a moment. A runtime would report its node as not ready then.
+    // Only `cnm status` looks for other programs' sockets. The socket of a deleted VXLAN device lingers for a moment,
+    // and would make a runtime report its node as not ready.
     if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
         return refuse("another program".into(), &format!("stop it (`ss -lunp sport = :{port}` names it)"));
     }
     Ok(())
 }
 
-/// Whether the host has a UDP socket with the port of a VXLAN device.
+/// Returns whether the host has a UDP socket with the port of a VXLAN device.
 fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
     let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
     let (sockets, port) = ((context.read_file)(Path::new(table)).unwrap_or_default(), format!(":{:04X}", vxlan.port));

@@ -25,7 +25,7 @@ pub(crate) struct HostSubnets {
     pub(crate) used: Vec<IpAddr>,
 }
 
-/// The subnets of the network, and those from which this host assigns addresses.
+/// The subnets of the network, and the host subnets from which this host assigns addresses.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Subnets {
     /// The subnets of the network.
@@ -52,7 +52,7 @@ pub(crate) struct Division<'a> {
     pub(crate) is_gateway: bool,
     /// Whether a range may be the `podCIDR` of a node.
     pub(crate) pod_network: bool,
-    /// The host subnets. `None`: its tunnel address selects them.
+    /// The host subnets that `overlay-agent` has claimed. With `None`, the tunnel address selects the host subnets.
     pub(crate) claimed: Option<&'a HostSubnets>,
 }
 
@@ -87,10 +87,11 @@ impl Division<'_> {
         Ok(Some(subnets))
     }
 
-    /// Returns the ranges of this host for a range of the configuration.
+    /// Converts a configured range into the host-local ranges from which this host assigns addresses, and records their
+    /// subnets in `subnets`.
     ///
-    /// They have the subnet of the whole network. So a container can request an address in the host subnet of another
-    /// host, and keeps its address when it moves here.
+    /// The ranges keep the subnet of the whole network. So a container can request an address in the host subnet of
+    /// another host, and keeps its address when it moves here.
     fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
@@ -100,7 +101,8 @@ impl Division<'_> {
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
             let own_gateway = start.filter(|_| self.by_default && self.is_gateway);
             if self.by_default {
-                // Another host may have the same range, because `cnm network create --ip-range` was run on both.
+                // Record the range, so that the agent can detect another host with the same range, as after `cnm
+                // network create --ip-range` on both.
                 let (first, last) = (start.unwrap_or(subnet.network()), end.unwrap_or(subnet.broadcast()));
                 match subnet_with_addresses(first, last).filter(|_| self.pod_network) {
                     Some(pod_cidr) => subnets.host.push(pod_cidr),
@@ -138,7 +140,7 @@ impl Division<'_> {
     /// Returns the host subnet that the tunnel address selects.
     ///
     /// # Errors
-    /// If another host has the same one.
+    /// If another host would get the same host subnet.
     fn select_host_subnet(&self, subnet: IpNet, prefix: u8) -> Result<IpNet, Error> {
         let host_subnet = preferred_part(subnet, prefix, self.local);
         match self.peers.iter().find(|peer| preferred_part(subnet, prefix, **peer) == host_subnet) {
@@ -155,7 +157,7 @@ impl Division<'_> {
 /// Returns the prefix length of the host subnets: `prefix`, or the default.
 ///
 /// # Errors
-/// If they would not be smaller than the subnet, or too small for containers.
+/// If the host subnets would not be smaller than the subnet, or too small for containers.
 fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Result<u8, Error> {
     let prefix = prefix.unwrap_or_else(|| default_host_prefix(subnet));
     let bits = subnet.max_prefix_len();
@@ -172,7 +174,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
 const OVERLAP_ADVICE: &str = "the part's number is the last bits of the tunnel address; use a larger subnet or hostPrefix, or \
                               set rangeStart and rangeEnd on one of the hosts";
 
-/// The subnets that together have exactly the addresses of a range. Empty if the range is not valid.
+/// Returns the subnets that together have exactly the addresses of a range. Empty if the range is not valid.
 fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     match (first, last) {
         (IpAddr::V4(first), IpAddr::V4(last)) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
@@ -181,15 +183,15 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// The subnet in which containers can have exactly the addresses of a range. [`subnets_of_range`] would need 126
-/// subnets for a /64, which all hosts would have to exchange.
+/// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one. For the usable addresses
+/// of a /64, [`subnets_of_range`] would return 126 subnets, which all hosts would have to exchange.
 fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
     let mut subnets = (0..=128).map_while(|prefix| IpNet::new(first, prefix).ok()).map(|subnet| subnet.trunc());
     subnets.find(|subnet| first_address(*subnet) == Some(first) && last_address(*subnet) == last)
 }
 
-/// The ranges of a host subnet without the addresses that containers on other hosts have. They have moved there, or
-/// another host had the same host subnet.
+/// Returns the address ranges (first, last) of a host subnet without the addresses in `used`. Containers on other hosts
+/// have these addresses, because they have moved or because their host had the same host subnet.
 fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();
@@ -208,7 +210,7 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     ranges
 }
 
-/// The address before or after another one.
+/// Returns `address` plus `offset`.
 fn add(address: IpAddr, offset: i8) -> IpAddr {
     match address {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
@@ -216,8 +218,8 @@ fn add(address: IpAddr, offset: i8) -> IpAddr {
     }
 }
 
-/// The last address of a host subnet that containers can have. In IPv4, the one after it looks like a broadcast
-/// address.
+/// Returns the last address of a host subnet that a container can get. For IPv4 this skips the very last address, which
+/// looks like a broadcast address.
 fn last_address(host_subnet: IpNet) -> IpAddr {
     match host_subnet.broadcast() {
         last @ IpAddr::V4(_) => add(last, -1),
@@ -225,7 +227,7 @@ fn last_address(host_subnet: IpNet) -> IpAddr {
     }
 }
 
-/// A range in the configuration of host-local.
+/// Returns a range in the configuration of host-local.
 fn range_conf(subnet: IpNet, start: Option<IpAddr>, end: Option<IpAddr>, gateway: Option<IpAddr>) -> Json {
     let mut members = vec![("subnet".to_owned(), Json::String(subnet.to_string()))];
     for (key, address) in [("rangeStart", start), ("rangeEnd", end), ("gateway", gateway)] {

@@ -17,9 +17,9 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
-    /// The name of the interface in `underlay`, which may have an alternative one.
+    /// The primary name of the interface in the key `underlay`. The key itself may hold an alternative name.
     pub(crate) named_device: Option<String>,
-    /// The interface that has this address. `None` if it is `lo` or a dummy device.
+    /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
     /// The interfaces by which packets of the other hosts arrive. Empty if they are unknown or not needed.
     pub(crate) interfaces: Vec<String>,
@@ -80,12 +80,12 @@ impl UnderlayConf {
         }
     }
 
-    /// Whether the configuration names neither an interface nor an address.
+    /// Returns whether the configuration names neither an interface nor an address.
     pub(crate) const fn is_default(&self) -> bool {
         self.device.is_none() && self.local.is_none()
     }
 
-    /// What selects the tunnel address.
+    /// Returns how the tunnel address was chosen: by default, from a named interface, or as a fixed address.
     pub(crate) const fn local_source(&self, underlay: &Underlay) -> LocalSource {
         if self.is_default() {
             LocalSource::Default
@@ -167,8 +167,8 @@ impl UnderlayConf {
         Ok(Underlay { local, named_device, local_device, interfaces, device, mtu, vpn_subnets })
     }
 
-    /// Returns the local address, and the interface that has it. `v4` is the address family of the peers, if there are
-    /// any.
+    /// Returns the local address, and the interface that has it. `family` is the address family of the peers, if there
+    /// are any.
     fn local_address(
         &self,
         command: Command,
@@ -193,10 +193,10 @@ impl UnderlayConf {
     }
 }
 
-/// The WireGuard device of `overlay-agent`.
+/// Returns the WireGuard device of `overlay-agent`.
 ///
 /// # Errors
-/// If it does not exist. The packets are never sent by another interface.
+/// If the device does not exist. An encrypted overlay never falls back to an unencrypted interface.
 fn find_encrypted_underlay(command: Command, host: &dyn Host) -> Result<Link, Error> {
     let device = host.link(&LinkName::Name(ENCRYPTED_UNDERLAY.to_owned())).map_err(kernel_error)?;
     if let Some(device) = device.filter(|device| device.kind.name() == "wireguard") {
@@ -216,8 +216,8 @@ fn find_encrypted_underlay(command: Command, host: &dyn Host) -> Result<Link, Er
         .with_details("run: systemctl restart overlay-agent; if that does not help: journalctl -u overlay-agent"))
 }
 
-/// The local address if the configuration names neither an interface nor an address: the one that is in the list of
-/// hosts, or the first address of the interface with the default route. Also returns the interface that has it.
+/// Returns the local address if the configuration names neither an interface nor an address: this host's address in the
+/// list of peers, or the first address of the interface with the default route. Also returns the interface that has it.
 fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(IpAddr, Link), Error> {
     let hosts = peers.hosts();
     for peer in hosts.iter().filter(|peer| !peer.is_multicast()) {
@@ -237,7 +237,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
     Err(not_found(command, "underlay is missing, and this host has no default route"))
 }
 
-/// The interfaces of the default routes.
+/// Returns the interfaces of the default routes.
 fn uplinks(host: &dyn Host) -> Result<Vec<Link>, Error> {
     let routes = host.default_routes().map_err(kernel_error)?;
     let indexes: BTreeSet<u32> = routes.iter().map(|route| route.link).collect();
@@ -245,7 +245,7 @@ fn uplinks(host: &dyn Host) -> Result<Vec<Link>, Error> {
     links.filter_map(Result::transpose).collect()
 }
 
-/// The interface that has an address; `None` if it is no address of this host.
+/// Returns the interface that has an address; `None` if it is not an address of this host.
 fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>, Error> {
     match host.route_to(address).map_err(kernel_error)? {
         Some(route) if route.local => {
@@ -255,8 +255,8 @@ fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>,
     }
 }
 
-/// The first address of an interface. If `v4` is not set, IPv4 is preferred, so that all hosts choose the same address
-/// family.
+/// Returns the first address of an interface. If `family` is `None`, IPv4 is preferred, so that all hosts choose the
+/// same address family.
 fn first_address(host: &dyn Host, device: &Link, v4: Option<bool>) -> Result<Option<IpAddr>, Error> {
     let mut addresses = host.addresses(device.index).map_err(kernel_error)?;
     addresses.retain(|net| !net.addr().is_loopback() && v4.is_none_or(|v4| net.addr().is_ipv4() == v4));
@@ -279,7 +279,8 @@ fn is_local(route: &Option<RouteLookup>) -> bool {
     route.as_ref().is_some_and(|route| route.local)
 }
 
-/// Returns the smallest MTU of all routes to peers: that of the route, or else of its interfaces.
+/// Returns the smallest MTU on the routes to all peers. A route without an MTU of its own has the MTU of its outgoing
+/// interfaces.
 ///
 /// A peer without a route is an error for CHECK and `cnm status`. ADD ignores it, since the peer may be reachable
 /// later.
@@ -321,21 +322,22 @@ fn path_mtu(
     Ok(smallest)
 }
 
-/// Whether an interface encrypts packets, and sends them by another one.
+/// Returns whether the link is of a kind that VPNs use.
 fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
-/// The subnets to which a VPN leads: that of its own address, and those of its routes, which can be single addresses.
+/// Returns the subnets that are reached through a VPN: the subnet of its local address, and the destinations of its
+/// routes, which can be single addresses.
 ///
-/// CHECK knows only the first one, because the VPN may have got other routes since ADD.
+/// Only ADD includes the routes. CHECK must not, because the VPN may have gained routes since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
     let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
     if command == Command::Add {
         let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().map(|route| route.dst);
-        // Routes with a shorter prefix replace the default route. Without them, the host must still reach other
-        // machines.
+        // Skip prefixes shorter than /8: VPNs use them to override the default route, and the host must still reach
+        // those destinations while the VPN is down.
         subnets.extend(
             routes.filter(|dst| {
                 dst.prefix_len() == dst.max_prefix_len() || (dst.contains(&local) && dst.prefix_len() >= 8)
@@ -346,15 +348,16 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
     Ok(subnets)
 }
 
-/// Whether the interface can send packets to other hosts. `lo` and dummy devices cannot.
+/// Returns whether the interface can send packets to other hosts. `lo` and dummy devices cannot.
 fn reaches_other_hosts(link: &Link) -> bool {
     link.kind != LinkKind::Dummy && link.name != "lo"
 }
 
-/// The code with which CHECK reports a difference. `lifecycle` uses the same.
+/// The code with which CHECK reports a difference. `lifecycle` uses the same code.
 const CHECK_FAILED: Code = Code::Other(100);
 
-/// The error for an interface or address that does not exist. The runtime may repeat ADD, because it can appear later.
+/// Returns the error for an interface or address that does not exist. The runtime may repeat ADD, because the interface
+/// or address can appear later.
 fn not_found(command: Command, text: &str) -> Error {
     let code = match command {
         Command::Status => Code::NotAvailable,

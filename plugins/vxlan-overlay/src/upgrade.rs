@@ -1,17 +1,17 @@
-//! What exists only for hosts on which 1d1cf5d has connected containers, or whose `overlay-agent` is still 1d1cf5d.
+//! Compatibility with hosts on which 0.1.0-beta has attached containers, or whose `overlay-agent` is still 0.1.0-beta.
 
 use cni::json::Node;
 use ipnet::IpNet;
 use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_part};
 
-/// Whether a response is of an agent that writes the VXLAN senders to the sets of a previous firewall layout, like
-/// 1d1cf5d.
+/// Returns whether a response comes from an older agent, such as 0.1.0-beta, that writes the allowed VXLAN senders to
+/// the nftables sets of a previous layout.
 pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Whether the network's bridge has an address in each host subnet that the tunnel address selects. 1d1cf5d uses these
-/// without a claim, and the other hosts respect that.
+/// Returns whether the network's bridge has an address in each host subnet that the tunnel address selects. 0.1.0-beta
+/// uses these host subnets without claiming them, and the other hosts treat them as taken.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));

@@ -1,4 +1,4 @@
-//! Tests of `bandwidth` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `bandwidth` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
@@ -28,7 +28,7 @@ const SHAPED: &str = r#""egressRate": 8000000, "egressBurst": 800000, "shapedSub
 
 impl TestSetup for BandwidthSetup {
     type Plugin = TestedChainedPlugin<Limiter>;
-    /// Each configuration is tested with a veth pair of our `bridge`, and with one of another plugin ("foreign").
+    /// Each configuration is tested with a veth pair of cnm's `bridge`, and with one of another plugin ("foreign").
     const CASES: &'static [Case] = &[
         Case { name: "ingress", keys: INGRESS, ..DUAL },
         Case { name: "egress", keys: EGRESS, ..DUAL },

@@ -126,7 +126,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
     Tamper {
         name: "the port loses its VLANs",
         apply: |host, _| {
-            // Not VLAN 1: with preserveDefaultVlan, the bridge has added that.
+            // Skip VLAN 1: with preserveDefaultVlan, the kernel has added that VLAN, not the plugin.
             let all = VlanRange { first: 2, last: 4094, native: false };
             has_vlans(host) && host.change(Netns::Host, Change::DeleteVlan(host_end(), all))
         },

@@ -1,4 +1,4 @@
-//! Tests of `bridge` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `bridge` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 

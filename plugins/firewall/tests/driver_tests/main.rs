@@ -1,4 +1,4 @@
-//! Tests of `firewall` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `firewall` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
@@ -20,7 +20,7 @@ struct FirewallSetup;
 
 impl TestSetup for FirewallSetup {
     type Plugin = TestedChainedPlugin<Firewall>;
-    /// Every backend, with containers attached by our `bridge` (the network shares the rules) and by another plugin
+    /// Every backend, with containers attached by cnm's `bridge` (the network shares the rules) and by another plugin
     /// ("foreign": each container has its own rules).
     const CASES: &'static [Case] = &[
         Case { name: "nftables", keys: r#""backend": "nftables""#, ..DUAL },

@@ -1,4 +1,4 @@
-//! Tests of `host-device` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `host-device` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
@@ -17,7 +17,7 @@ struct HostDeviceSetup;
 
 type TestHost = driver_tests::TestHost<HostDeviceSetup>;
 
-/// The host has a card for each container: `card2` and so on. Those with even numbers are up, and have settings.
+/// The host has a card for each container: `card2` and so on. Cards with even numbers are up, and have settings.
 fn cards() -> impl Iterator<Item = u8> {
     2..=4
 }
@@ -43,7 +43,7 @@ impl TestSetup for HostDeviceSetup {
         format!(r#""device": "card{number}""#)
     }
 
-    /// The device can only be taken out of an existing sandbox by its path.
+    /// DEL needs `CNI_NETNS` to move the device out of a sandbox that still exists.
     fn del_needs_sandbox(_case: &Case) -> bool {
         true
     }

@@ -127,8 +127,8 @@ fn remove_endpoint_address(host: &mut TestHost, prefix: &str) -> bool {
     found.is_some_and(|net| remove_address(host, Netns::Sandbox, link_named("eth0"), &net.to_string()))
 }
 
-/// Replaces the endpoint's link by another macvlan with the same name and MAC address. Mode passthru stands for the
-/// mode that it had.
+/// Replaces the endpoint's link by another macvlan with the same name and MAC address. Passing the mode passthru keeps
+/// the link's previous mode.
 fn replace_link(host: &mut TestHost, parent: &str, mode: MacvlanMode) -> bool {
     host.select_sandbox(CONTAINER);
     let was = host.kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap();

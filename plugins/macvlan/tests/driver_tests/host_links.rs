@@ -67,8 +67,8 @@ fn add_names_the_kernel_option_for_missing_vlan_and_dummy_interfaces() {
     }
 }
 
-/// The configuration changes from `before` to `after` while a container is attached. GC always deletes the links of the
-/// first one. DEL deletes them if they have a name that is derived from the network.
+/// The configuration changes from `before` to `after` while a container is attached. GC always deletes the links of
+/// `before`. DEL deletes them if they have a name that is derived from the network.
 #[test]
 fn links_of_an_earlier_configuration_are_deleted() {
     for (before, after, by_del) in [

@@ -1,4 +1,4 @@
-//! Tests of `tap` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `tap` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 mod golden;
 

@@ -37,8 +37,8 @@ fn an_encrypted_network_is_refused_with_the_name_of_the_missing_module() {
     );
 }
 
-/// Parses a configuration with all keys that concern the agent, which gives a response. Also returns the agent's
-/// request.
+/// Parses a configuration with all keys that concern the agent, against a mock agent with a fixed response. Also
+/// returns the request that the agent received.
 fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_json::Value) {
     let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "port": 4790,
         "encrypted": true, "ingress": true, "isGateway": true, "runtimeConfig": {"ips": ["10.94.9.9"]},

@@ -1,4 +1,4 @@
-//! Tests of `vxlan-overlay` on the fake kernel, without root. `driver_tests` has those that all plugins must pass.
+//! Tests of `vxlan-overlay` on the fake kernel, without root. `driver_tests` has the tests that all plugins must pass.
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
@@ -68,7 +68,7 @@ impl TestSetup for OverlaySetup {
         let address = |net: &str| Change::AddAddress(up0.clone(), Address::new(net.parse().unwrap(), true));
         let tunnels = LinkSpec { up: true, ..LinkSpec::new("cnmwg", LinkKind::Other("wireguard".into())) };
         kernel.create(&tunnels).unwrap();
-        // Otherwise ADD takes it for an uplink: this host has no default route.
+        // Without this sysctl, ADD would take cnmwg for an uplink, because this host has no default route.
         kernel.set_sysctl(Netns::Host, "net/ipv6/conf/cnmwg/accept_ra", "0").unwrap();
         let tunnel = Address::new("fd63:6e6d::7/64".parse().unwrap(), true);
         let changes = [
@@ -81,7 +81,7 @@ impl TestSetup for OverlaySetup {
     }
 
     fn may_remain(case: &Case, line: &str) -> bool {
-        // The host goes on publishing the ports of other hosts.
+        // An ingress network stays after the last DEL, because the host still publishes the ports of other hosts.
         let is_of_network = ["ov42", "vx42", "firewall of"].iter().any(|part| line.contains(part));
         (case.name == "ingress" && is_of_network)
             || (line.starts_with("host sysctl") && line.ends_with("/forwarding = 1"))
