@@ -116,7 +116,8 @@ impl Request {
     /// # Errors
     /// Code 6 if a value has the wrong type.
     pub fn dns_override(&self) -> Result<Option<Dns>, Error> {
-        let (conf, dns) = (self.conf(), self.dns()?);
+        let conf = self.conf();
+        let dns = self.dns()?;
         let Some(node) = conf.object("dns")? else { return Ok(None) };
         let mut is_set = !dns.domain.is_empty();
         for list in ["nameservers", "search", "options"] {

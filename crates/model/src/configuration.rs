@@ -144,7 +144,9 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
 /// Code 4 for unknown `CNI_ARGS`, code 6 if the address is not a string, code 7 if no interface can have it.
 pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac>, Error> {
     let arguments = request.cni_args(&["MAC"])?;
-    let (conf, cni, runtime) = (request.conf(), request.args_cni()?, request.runtime_config()?);
+    let conf = request.conf();
+    let cni = request.args_cni()?;
+    let runtime = request.runtime_config()?;
     let mut found = None;
     for source in sources {
         let (path, text) = match source {

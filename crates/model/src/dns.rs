@@ -86,11 +86,13 @@ mod tests {
 
     #[test]
     fn domain_names_have_labels_of_letters_digits_hyphens_and_underscores() {
-        let (longest_label, longest) = ("a".repeat(63), format!("{}ab", "a.".repeat(125)));
+        let longest_label = "a".repeat(63);
+        let longest = format!("{}ab", "a.".repeat(125));
         for good in ["web", "web-1.dns.podman", "my_app", "7", &longest_label, &longest] {
             assert!(is_domain_name(good), "{good}");
         }
-        let (long_label, long) = ("a".repeat(64), "a.".repeat(127) + "a");
+        let long_label = "a".repeat(64);
+        let long = "a.".repeat(127) + "a";
         for bad in ["", ".", "web.", ".web", "a..b", "a b", "a,b", "a\nb", "\u{e9}", "a/b", &long_label, &long] {
             assert!(!is_domain_name(bad), "{bad:?}");
         }

@@ -350,7 +350,8 @@ mod tests {
 
     #[test]
     fn foreign_links_hide_nothing_else_of_an_alias() {
-        let (owner, addresses) = (Owner::new("web", "one", "eth0"), ["10.0.0.2/8".parse().unwrap()]);
+        let owner = Owner::new("web", "one", "eth0");
+        let addresses = ["10.0.0.2/8".parse().unwrap()];
         let foreign = ["br0".to_owned(), "[a],b".to_owned()];
         let alias = owner.full_alias(&addresses, Some("foreign:name"), &foreign);
         assert_eq!(Vec::from_iter(OwnerTag::foreign_links(&alias)), foreign);

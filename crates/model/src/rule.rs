@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn lookup_rules_precede_prohibit_rules_of_all_networks_on_a_bridge() {
         let subnet = |text: &str| [text.parse::<IpNet>().unwrap()];
-        let (web, db) = (subnet("10.1.2.0/24"), subnet("fd00::/64"));
+        let web = subnet("10.1.2.0/24");
+        let db = subnet("fd00::/64");
         let mut rules = RoutingRule::of_internal_network("web", "cni0", &web);
         rules.extend(RoutingRule::of_internal_network("db", "cni0", &db));
         rules.sort_by_key(|rule| rule.priority);

@@ -87,7 +87,8 @@ impl RateLimit {
     /// # Errors
     /// The first difference, as the end of a sentence.
     pub fn compare(self, have: &TokenBucket) -> Result<(), String> {
-        let (want, reference) = (self.bucket(), self.reference_bucket());
+        let want = self.bucket();
+        let reference = self.reference_bucket();
         if have.rate != want.rate {
             return Err(format!("has the rate {}, not {} bytes per second", have.rate, want.rate));
         }

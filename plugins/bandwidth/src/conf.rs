@@ -52,7 +52,8 @@ fn source<'n, 'a>(conf: &'n Node<'a>, runtime: Option<&'n Node<'a>>, keys: &[&st
 /// Parses a rate and its burst. `None` if both are 0 or missing. The error texts are the same as in the reference
 /// plugin.
 fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Option<RateLimit>, Error> {
-    let (rate, burst) = (parse_bits(node, rate_key)?, parse_bits(node, burst_key)?);
+    let rate = parse_bits(node, rate_key)?;
+    let burst = parse_bits(node, burst_key)?;
     match (rate, burst) {
         (0, 0) => return Ok(None),
         (_, 0) => return Err(node.missing(burst_key, "if rate is set, burst must also be set")),

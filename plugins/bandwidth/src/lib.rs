@@ -38,11 +38,13 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
         if ingress.is_some() || egress.is_some() {
             let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
             let ports = on_host.map(|link| link.name.clone()).collect();
-            let (owner, limited) = (owner.clone(), limited.clone());
+            let owner = owner.clone();
+            let limited = limited.clone();
             endpoint.push(Resource::Shaping(Shaping { owner, ports, ingress: *ingress, egress: *egress, limited }));
         }
         if egress.is_some() {
-            let (name, mac) = (owner.ifb_name(), owner.ifb_mac().to_string());
+            let name = owner.ifb_name();
+            let mac = owner.ifb_mac().to_string();
             result.interfaces.push(Interface { name, mac, ..Interface::default() });
         }
         Ok(Adjustment { network: Vec::new(), endpoint, result })

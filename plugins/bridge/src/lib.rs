@@ -108,14 +108,16 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             resources.push(Resource::Port { link: port.clone(), flags });
         }
         if !self.vlans.is_empty() {
-            let (vlans, keep_default) = (self.vlans.clone(), self.keep_default_vlan);
+            let vlans = self.vlans.clone();
+            let keep_default = self.keep_default_vlan;
             resources.push(Resource::Vlans { link: port.clone(), vlans, keep_default });
         }
         if self.spoof_check {
             resources.push(Resource::Firewall(Intent::SpoofCheck { port, mac }));
         }
         if self.internal || !self.icc {
-            let (device, isolated) = (self.gateway_device(), !self.icc);
+            let device = self.gateway_device();
+            let isolated = !self.icc;
             resources.push(Resource::Firewall(Intent::Isolate { device, internal: self.internal, isolated }));
         }
         Endpoint { link: Some(link), resources }
@@ -260,7 +262,8 @@ impl Bridge {
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
         for gateway in lease.ips.iter().filter_map(lease::gateway_address) {
             let address = Address::new(gateway, !self.dad);
-            let (link, force) = (device.clone(), self.force_address);
+            let link = device.clone();
+            let force = self.force_address;
             resources.push(SharedResource::Address { link, address, force });
             if !self.internal {
                 resources.push(SharedResource::IpForwarding { family: Family::of(gateway.addr()) });
@@ -301,9 +304,12 @@ impl Bridge {
         resources.extend(model::interface::link_resources(link, lease, !self.dad));
 
         for ip in &lease.ips {
-            let (family, device, address) = (Family::of(ip.address.addr()), self.gateway_device(), ip.address);
+            let family = Family::of(ip.address.addr());
+            let device = self.gateway_device();
+            let address = ip.address;
             if let Some(backend) = self.masquerade[family as usize] {
-                let (device, outbound) = (device.clone(), self.outbound[family as usize]);
+                let device = device.clone();
+                let outbound = self.outbound[family as usize];
                 resources.push(Resource::Firewall(Intent::Masquerade { device, address, outbound, backend }));
             }
             if let Some(mode) = self.inbound(family) {

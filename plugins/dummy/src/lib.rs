@@ -25,7 +25,8 @@ Keys: ipam (required), dns";
     const KEYS: &'static [&'static str] = &[];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let (ipam, dns) = (request.ipam_type()?.map(str::to_owned), request.dns()?);
+        let ipam = request.ipam_type()?.map(str::to_owned);
+        let dns = request.dns()?;
         if !is_deleting(request.command) && ipam.is_none() {
             return Err(Error::config("dummy interface requires an IPAM configuration").with_details(
                 "add an IPAM plugin, for example: \"ipam\": {\"type\": \"host-local\", \"subnet\": \"10.1.0.0/24\"}",

@@ -32,7 +32,8 @@ impl Device {
         let conf = request.conf();
         let runtime = request.runtime_config()?;
         let id = runtime.as_ref().map(|runtime| runtime.text("deviceID")).transpose()?.flatten();
-        let (mut pci, mut auxiliary) = (conf.text("pciBusID")?, None);
+        let mut pci = conf.text("pciBusID")?;
+        let mut auxiliary = None;
         if let Some(id) = id {
             refuse_path("runtimeConfig.deviceID", id)?;
             if Path::new(PCI).join(id).exists() {
@@ -44,7 +45,8 @@ impl Device {
                 return Err(Error::config(msg).with_details(format!("it must be a device in {PCI} or {AUXILIARY}")));
             }
         }
-        let (mac, directory) = (conf.text("hwaddr")?, conf.text("kernelpath")?);
+        let mac = conf.text("hwaddr")?;
+        let directory = conf.text("kernelpath")?;
         if let Some(name) = link_name(&conf, "device")? {
             return Ok(Self::Name(name.to_owned()));
         }

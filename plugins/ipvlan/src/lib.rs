@@ -42,7 +42,8 @@ reference plugin:
     const KEYS: &'static [&'static str] = &["master", "parent", "linkInContainer", "mode", "flag", "mtu"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let previous = if request.command == Command::Add { request.prev_result()? } else { None };
         let parent = match (ignore_invalid_if(deleting, Parent::of_conf(&conf, netns))?, &previous) {

@@ -48,7 +48,8 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
         let address = Address::new(IpNet::from(address), true);
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(leased().map(|ip| {
-            let (priority, scope) = (owner.route_metric(), Some(SCOPE_LINK));
+            let priority = owner.route_metric();
+            let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
             Resource::Route { netns: Netns::Host, link: link.to_owned(), route }
         }));

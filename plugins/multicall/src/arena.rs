@@ -103,7 +103,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             return unsafe { System.dealloc(pointer, layout) };
         }
         // Only the last piece can be used again. Others stay reserved until the process ends.
-        let (start, end) = (self.end(pointer, 0), self.end(pointer, layout.size()));
+        let start = self.end(pointer, 0);
+        let end = self.end(pointer, layout.size());
         let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);
     }
 
@@ -112,7 +113,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             // SAFETY: the pointer came from the system's allocator, with this layout.
             return unsafe { System.realloc(pointer, layout, size) };
         }
-        let (end, grown) = (self.end(pointer, layout.size()), self.end(pointer, size));
+        let end = self.end(pointer, layout.size());
+        let grown = self.end(pointer, size);
         let last = grown <= SIZE && self.used.compare_exchange(end, grown, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if last {
             self.highest.fetch_max(grown, Ordering::AcqRel);
@@ -186,7 +188,8 @@ mod tests {
         let arena = Arena::<256>::empty();
         // SAFETY: every pointer is used with the layout that it was given.
         unsafe {
-            let (first, second) = (arena.alloc(layout(3, 1)), arena.alloc(layout(21, 1)));
+            let first = arena.alloc(layout(3, 1));
+            let second = arena.alloc(layout(21, 1));
             arena.dealloc(second, layout(21, 1));
             arena.dealloc(first, layout(3, 1));
             assert_eq!(arena.alloc(layout(1, 1)), first);

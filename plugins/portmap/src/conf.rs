@@ -43,7 +43,9 @@ impl Portmap {
         let conf = request.conf();
         if is_deleting(request.command) {
             // The rules are found by the container's id. An invalid configuration must not prevent the cleanup.
-            let (masquerade, mark, conditions) = (Hairpin::Off, SetMark::Bit(MARK_BIT), Default::default());
+            let masquerade = Hairpin::Off;
+            let mark = SetMark::Bit(MARK_BIT);
+            let conditions = Default::default();
             let ingress = conf.flag("ingress").unwrap_or_default();
             return Ok(Self {
                 backend: None,
@@ -104,7 +106,8 @@ impl Portmap {
         let mut requested = backend;
         for (key, needed) in chain.into_iter().chain(conditions) {
             if *requested.get_or_insert(needed) != needed {
-                let (requested, needed) = (requested.unwrap_or(needed).name(), needed.name());
+                let requested = requested.unwrap_or(needed).name();
+                let needed = needed.name();
                 let what = format!(
                     "{requested} backend was requested but configuration contains {needed}-specific options [{key}]"
                 );

@@ -65,7 +65,8 @@ If another container has a port already, this one gets it when that container is
         let ports = mappings::select(&self.mappings, &targets, self.unusable)?;
         let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
 
-        let (mut network, mut endpoint) = (Vec::new(), Vec::new());
+        let mut network = Vec::new();
+        let mut endpoint = Vec::new();
         for target in targets {
             let family = Family::of(target.addr());
             if !ports.iter().any(|port| port.is_of(family)) {

@@ -39,7 +39,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
     const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         let wanted = conf.flag("ipMasq")?;
         let this = Self {
             mtu: ignore_invalid_if(deleting, mtu(&conf))?,
@@ -102,7 +103,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
         endpoint.extend(result.ips.iter().flat_map(|ip| on_host(&port, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {
-                let (device, address) = (HOST_LINKS.into(), ip.address);
+                let device = HOST_LINKS.into();
+                let address = ip.address;
                 Resource::Firewall(Intent::Masquerade { device, address, outbound: None, backend })
             }));
         }
@@ -139,7 +141,8 @@ fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
 
 /// Returns the container's two routes for an address: on-link to the gateway, and through the gateway to the subnet.
 fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
-    let (gateway, source) = (ip.gateway?, Some(ip.address.addr()));
+    let gateway = ip.gateway?;
+    let source = Some(ip.address.addr());
     Some([
         Route { source, scope: Some(SCOPE_LINK), ..Route::new(IpNet::from(gateway), None) },
         Route { source, ..Route::new(ip.address.trunc(), Some(gateway)) },
@@ -154,7 +157,8 @@ fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
 
 /// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.
 fn on_host(link: &str, ip: &Ip) -> Vec<Resource> {
-    let (netns, link) = (Netns::Host, || link.to_owned());
+    let netns = Netns::Host;
+    let link = || link.to_owned();
     let address = ip.gateway.map(|gateway| Address::new(IpNet::from(gateway), true));
     let route = Route { scope: Some(SCOPE_HOST), ..Route::new(IpNet::from(ip.address.addr()), None) };
     let address = address.map(|address| Resource::Address { netns, link: link(), address });

@@ -33,7 +33,8 @@ Keys:
     const UNCHAINED: &'static str = "This plugin must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         Ok(Self {
             table: ignore_invalid_if(deleting, conf.number("table", 1..=u32::MAX))?,
             gateways: ignore_invalid_if(deleting, gateways(&conf).map(Some))?.unwrap_or_default(),

@@ -35,7 +35,8 @@ interface becomes its port), selinuxContext, ipam, dns";
     const KEYS: &'static [&'static str] = &["owner", "group", "multiQueue", "mac", "mtu", "bridge", "selinuxContext"];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         let id = |key| ignore_invalid_if(deleting, conf.number(key, 0..=u32::MAX));
         Ok(Self {
             tap: Tap {

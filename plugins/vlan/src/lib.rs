@@ -31,7 +31,8 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
     const KEYS: &'static [&'static str] = &["master", "vlanId", "linkInContainer", "mtu"];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let master = ignore_invalid_if(deleting, link_name(&conf, "master"))?;
         if master.is_none() && !deleting {

@@ -27,7 +27,8 @@ Keys:
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        let (conf, deleting) = (request.conf(), is_deleting(request.command));
+        let conf = request.conf();
+        let deleting = is_deleting(request.command);
         let name = ignore_invalid_if(deleting, link_name(&conf, "vrfname"))?.map(str::to_owned);
         if name.is_none() && !deleting {
             return Err(Error::config("configuration is expected to have a valid vrf name")
@@ -39,7 +40,8 @@ Keys:
 
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let lease = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
-        let (mut addresses, mut routes) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut routes = Vec::new();
         for resource in link_resources(&owner.ifname, &lease, true) {
             match resource {
                 Resource::Address { address, .. } => addresses.push(address),

@@ -36,7 +36,8 @@ impl Peers {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let control_plane = parse_control_plane(&conf)?;
-        let (group, fdb) = (conf.ip("group")?, parse_fdb(&conf)?);
+        let group = conf.ip("group")?;
+        let fdb = parse_fdb(&conf)?;
         let peers = conf.list("peers")?;
         let hosts = peers.iter().map(|peer| check_vtep(peer, peer.as_ip()?)).collect::<Result<Vec<_>, _>>()?;
         let neighbours = parse_neighbours(&conf, &fdb)?;
@@ -175,7 +176,8 @@ fn parse_control_plane(conf: &Node<'_>) -> Result<Option<ControlPlane>, Error> {
 fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
     let mut fdb: Vec<(Mac, IpAddr)> = Vec::new();
     for entry in conf.list("fdb")? {
-        let (mac, vtep) = (parse_mac(&entry)?, check_vtep(&entry, required_ip(&entry, "vtep")?)?);
+        let mac = parse_mac(&entry)?;
+        let vtep = check_vtep(&entry, required_ip(&entry, "vtep")?)?;
         if fdb.iter().any(|(other_mac, other_vtep)| *other_mac == mac && *other_vtep != vtep) {
             return Err(entry.invalid_value("mac", "fdb lists this MAC address with two hosts"));
         }

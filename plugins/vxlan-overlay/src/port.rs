@@ -46,6 +46,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
 /// Returns whether the host has a UDP socket with the port of a VXLAN device.
 fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
     let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
-    let (sockets, port) = ((context.read_file)(Path::new(table)).unwrap_or_default(), format!(":{:04X}", vxlan.port));
+    let sockets = (context.read_file)(Path::new(table)).unwrap_or_default();
+    let port = format!(":{:04X}", vxlan.port);
     sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|address| address.ends_with(&port))
 }

@@ -95,7 +95,9 @@ impl Division<'_> {
     fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
-        let (start, end, gateway) = (range.ip("rangeStart")?, range.ip("rangeEnd")?, range.ip("gateway")?);
+        let start = range.ip("rangeStart")?;
+        let end = range.ip("rangeEnd")?;
+        let gateway = range.ip("gateway")?;
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
@@ -103,7 +105,8 @@ impl Division<'_> {
             if self.by_default {
                 // Record the range, so that the agent can detect another host with the same range, as after `cnm
                 // network create --ip-range` on both.
-                let (first, last) = (start.unwrap_or(subnet.network()), end.unwrap_or(subnet.broadcast()));
+                let first = start.unwrap_or(subnet.network());
+                let last = end.unwrap_or(subnet.broadcast());
                 match subnet_with_addresses(first, last).filter(|_| self.pod_network) {
                     Some(pod_cidr) => subnets.host.push(pod_cidr),
                     None => subnets.host.extend(subnets_of_range(first, last)),

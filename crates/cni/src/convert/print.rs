@@ -117,7 +117,8 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
 fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;
-    let (table, scope) = (table.map(u64::from), scope.map(u64::from));
+    let table = table.map(u64::from);
+    let scope = scope.map(u64::from);
 
     if version < Version::V0_3_0 {
         object.text("dst", &dst.to_string());

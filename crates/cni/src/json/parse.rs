@@ -47,7 +47,9 @@ fn invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
         _ if character.is_whitespace() && !character.is_ascii() => ("an unusual space", "replace it by a usual one"),
         _ => return None,
     };
-    let (code, line, column) = (u32::from(character), error.line(), error.column());
+    let code = u32::from(character);
+    let line = error.line();
+    let column = error.column();
     let msg = format!("{name} (U+{code:04X}) at line {line} column {column}");
     Some(Error::new(Code::Decoding, msg).with_details(advice))
 }
@@ -61,7 +63,8 @@ fn other_language(text: &str, error: &serde_json::Error) -> Option<Error> {
         (&["True", "False", "TRUE", "FALSE"], "a boolean with a capital letter", "write true or false"),
         (&["None", "NULL"], "a null value of another language", "write null, or leave out the key"),
     ];
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let rest = text.split('\n').nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..).filter(|_| !error.is_eof())?;
     let (_, name, advice) = MISTAKES.iter().find(|(starts, ..)| starts.iter().any(|start| rest.starts_with(start)))?;
     Some(Error::new(Code::Decoding, format!("{name} at line {line} column {column}")).with_details(*advice))
