@@ -37,6 +37,7 @@ impl CniArgs {
         if ignore_unknown {
             return Ok(args);
         }
+
         let is_unknown = |key: &str| key != IGNORE_UNKNOWN && !known.contains(&key);
         let unknown: Vec<String> =
             args.pairs.iter().filter(|(key, _)| is_unknown(key)).map(|(key, value)| format!("{key}={value}")).collect();

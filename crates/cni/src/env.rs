@@ -28,6 +28,7 @@ pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, E
     let text = |name: &str| variable(name).unwrap_or_default();
     let command = Command::from_text(command).ok_or_else(|| command.to_owned());
     let has_container = matches!(command, Ok(Command::Add | Command::Check | Command::Del));
+
     // Each variable, and whether the command requires it. The error message lists missing variables in this order.
     let variables = [
         ("CNI_CONTAINERID", has_container),
@@ -44,18 +45,20 @@ pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, E
             _ => {}
         }
     }
+
     if !missing.is_empty() {
         let msg = format!("required env variables [{}] missing", missing.join(","));
         return Err(Error::new(Code::InvalidEnvironment, msg));
     }
+
     // GC and STATUS have no container. Its variables were not validated for these commands, so treat them as empty.
-    let of_container = |name: &str| if has_container { text(name) } else { String::new() };
+    let container_variable = |name: &str| if has_container { text(name) } else { String::new() };
     let netns_override = text("CNI_NETNS_OVERRIDE");
     Ok(Environment {
-        container_id: of_container("CNI_CONTAINERID"),
-        netns: Some(of_container("CNI_NETNS")).filter(|netns| !netns.is_empty()),
-        ifname: of_container("CNI_IFNAME"),
-        args: of_container("CNI_ARGS"),
+        container_id: container_variable("CNI_CONTAINERID"),
+        netns: Some(container_variable("CNI_NETNS")).filter(|netns| !netns.is_empty()),
+        ifname: container_variable("CNI_IFNAME"),
+        args: container_variable("CNI_ARGS"),
         path: text("CNI_PATH"),
         netns_override: netns_override == "1" || netns_override.eq_ignore_ascii_case("TRUE"),
         command,

@@ -23,6 +23,7 @@ pub(crate) fn check_version(command: Command, text: &str, supported: &[Version])
             return Err(incompatible(format!("plugin version does not allow {command}")));
         }
     }
+
     let text = if text.is_empty() { Version::V0_1_0.as_str() } else { text };
     match Version::from_text(text) {
         Some(version) if supported.contains(&version) => Ok(version),
@@ -58,6 +59,7 @@ fn parse_numbers(text: &str) -> Result<[i64; 3], Error> {
     if written.len() > 3 {
         return Err(decoding(format!("invalid version {}: too many parts", quote(text))));
     }
+
     let mut numbers = [0_i64; 3];
     for ((number, part), name) in numbers.iter_mut().zip(&written).zip(["major", "minor", "micro"]) {
         *number = part.parse().map_err(|error: std::num::ParseIntError| {

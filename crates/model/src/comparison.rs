@@ -29,8 +29,8 @@ pub fn compare_link(have: &Link, want: &LinkSpec, attached_to: u32) -> Result<()
     if let Some(mac) = want.mac
         && have.mac != Some(mac)
     {
-        let found = have.mac.map_or_else(|| "none".into(), |mac| mac.to_string());
-        return Err(format!("has MAC {found}, not {mac}"));
+        let actual = have.mac.map_or_else(|| "none".into(), |mac| mac.to_string());
+        return Err(format!("has MAC {actual}, not {mac}"));
     }
     if let Some(master) = &want.master
         && have.master != attached_to

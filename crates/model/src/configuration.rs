@@ -10,6 +10,9 @@ use crate::{Backend, Context, Mac, Route};
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
 const MTU: RangeInclusive<u32> = 68..=65535;
 
+/// The longest interface name in bytes (`IFNAMSIZ`, without the NUL).
+pub const MAX_LINK_NAME: usize = 15;
+
 /// A place in a request where the container's MAC address can be specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacSource {
@@ -62,7 +65,7 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
             conf.key_error("ipMasqBackend", format!("unknown ipmasq backend {name:?} (nftables or iptables)"))
         })?),
     };
-    Ok(backend.filter(|_| wanted))
+    Ok(if wanted { backend } else { None })
 }
 
 /// Returns the link name in the key `key`. `None` if it is absent or empty.
@@ -71,7 +74,7 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
 /// Code 6 if the value is not a string, code 7 if no link can have this name.
 pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     let Some(name) = conf.text(key)? else { return Ok(None) };
-    if name.len() > 15
+    if name.len() > MAX_LINK_NAME
         || name == "."
         || name == ".."
         || name.contains(['/', ':', '%'])
@@ -94,7 +97,9 @@ pub const MAX_ALTERNATIVE_NAME: usize = 127;
 /// The same as for [`link_name`].
 pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     match conf.text(key)? {
-        Some(name) if (16..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) => {
+        Some(name)
+            if (MAX_LINK_NAME + 1..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) =>
+        {
             Ok(Some(name))
         }
         _ => link_name(conf, key),
@@ -147,7 +152,8 @@ pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac
     let conf = request.conf();
     let cni = request.args_cni()?;
     let runtime = request.runtime_config()?;
-    let mut found = None;
+
+    let mut requested = None;
     for source in sources {
         let (path, text) = match source {
             MacSource::Conf => ("mac", conf.text("mac")?),
@@ -157,9 +163,12 @@ pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac
                 ("runtimeConfig.mac", runtime.as_ref().map(|node| node.text("mac")).transpose()?.flatten())
             }
         };
-        found = text.map(|text| (path, text)).or(found);
+        if let Some(text) = text {
+            requested = Some((path, text));
+        }
     }
-    let Some((path, text)) = found else { return Ok(None) };
+
+    let Some((path, text)) = requested else { return Ok(None) };
     match text.parse::<Mac>() {
         Ok(mac) if mac.is_assignable() => Ok(Some(mac)),
         Ok(_) => Err(Error::config(format!("{path}: an interface cannot have the MAC address {text:?}"))

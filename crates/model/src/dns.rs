@@ -23,7 +23,7 @@ pub struct DnsEntry {
     /// The host's addresses in the network, at which the DNS server also listens. Empty if the host has no address in
     /// the network.
     pub servers: Vec<IpAddr>,
-    /// The upstream servers for this container; an empty list selects the host's servers. `None` if the caller does not
+    /// The upstream servers of the network; an empty list selects the host's servers. `None` if the caller does not
     /// know them: then the servers that ADD has saved stay valid.
     pub forward: Option<Vec<IpAddr>>,
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data

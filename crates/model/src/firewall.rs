@@ -237,6 +237,7 @@ pub trait Firewall {
 
     /// Returns whether the rules of `network` were created by 0.1.0-alpha or 0.1.0-beta, and no ADD or REPAIR has
     /// completed them since. CHECK accepts missing objects in such a network.
+    // COMPAT(0.1.0-beta): later releases create complete rules.
     fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
     }
@@ -314,7 +315,7 @@ pub trait Firewall {
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
-    fn remove_rule_owners(&mut self, _users: &[RuleOwnerId]) -> Result<(), KernelError> {
+    fn remove_rule_owners(&mut self, _owners: &[RuleOwnerId]) -> Result<(), KernelError> {
         Ok(())
     }
 }

@@ -12,6 +12,6 @@ pub(crate) fn hash<const BYTES: usize>(text: &str) -> [u8; BYTES] {
 /// the same way.
 pub(crate) fn hex_of_sha512(text: &str, digits: usize) -> String {
     let digest = Sha512::digest(text.as_bytes());
-    let halves = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    halves.take(digits).map(|half| char::from(b"0123456789abcdef"[usize::from(half)])).collect()
+    let nibbles = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    nibbles.take(digits).map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)])).collect()
 }

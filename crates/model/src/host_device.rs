@@ -18,20 +18,22 @@ pub fn is_attached_by_us(previous: &AddResult, owner: &Owner) -> bool {
 /// interface of the host's route to the container. If the host has no such route, because it is not the gateway, it is
 /// the first interface of the host in `prevResult`.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
-    let mut listed = previous.interfaces.iter().filter(|interface| is_on_host(interface));
-    let Some(first) = listed.next().map(|interface| &interface.name) else { return by_route(previous, host) };
+    let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
+    let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {
+        return find_device_by_route(previous, host);
+    };
     if is_attached_by_us(previous, owner) {
-        let gateway = listed.find(|interface| is_vlan_of(&interface.name, first));
+        let gateway = host_interfaces.find(|interface| is_vlan_of(&interface.name, first));
         return Ok(Some(gateway.map_or(first, |interface| &interface.name).clone()));
     }
-    match by_route(previous, host)? {
+    match find_device_by_route(previous, host)? {
         None => Ok(host.link(&LinkName::Name(first.clone()))?.map(|link| link.name)),
-        found => Ok(found),
+        device => Ok(device),
     }
 }
 
 /// Returns the name of the interface by which the host sends to the container directly, not through a router.
-fn by_route(previous: &AddResult, host: &dyn Host) -> Result<Option<String>, KernelError> {
+fn find_device_by_route(previous: &AddResult, host: &dyn Host) -> Result<Option<String>, KernelError> {
     for ip in &previous.ips {
         let route = host.route_to(ip.address.addr())?.filter(|route| !route.local && route.gateway.is_none());
         let link = route.map(|route| host.link(&LinkName::Index(route.link))).transpose()?.flatten();

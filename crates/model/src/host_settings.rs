@@ -1,10 +1,7 @@
 //! What a link of the host was like before it was moved into a sandbox.
 
 use crate::Owner;
-use crate::owner::cut;
-
-/// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
-const ALIAS: usize = 255;
+use crate::owner::{MAX_ALIAS, cut};
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
@@ -29,9 +26,9 @@ impl HostSettings {
         let Self { name, group, up, alias } = self;
         let state = if *up { "up" } else { "down" };
         let settings = format!(", device: {name}, group: {group}, state: {state}");
-        let text = cut(owner.alias(&[]), ALIAS - settings.len()) + &settings;
+        let text = cut(owner.alias(&[]), MAX_ALIAS - settings.len()) + &settings;
         let with_alias = format!("{text}, alias: {alias}");
-        if alias.is_empty() || with_alias.len() > ALIAS { text } else { with_alias }
+        if alias.is_empty() || with_alias.len() > MAX_ALIAS { text } else { with_alias }
     }
 
     /// Reads the settings from an alias that [`HostSettings::to_alias`] has made. `None` for other aliases.
@@ -59,7 +56,7 @@ mod tests {
         assert_eq!((OwnerTag::read(&alias), Owner::of_alias(&alias)), (Some(owner.tag()), Some(owner)));
         let long = Owner::new("n".repeat(100), "c".repeat(200), "net1");
         let alias = settings.to_alias(&long);
-        assert!(alias.len() <= ALIAS);
+        assert!(alias.len() <= MAX_ALIAS);
         assert_eq!(HostSettings::read(&alias), Some(HostSettings { alias: String::new(), ..settings }));
         assert_eq!(HostSettings::read(&long.alias(&[])), None);
     }

@@ -41,6 +41,13 @@ pub enum KernelFeature {
     Wireguard,
 }
 
+/// The names under which the kernel knows a [`KernelFeature`].
+struct KernelNames {
+    link_kind: Option<&'static str>,
+    module: &'static str,
+    option: &'static str,
+}
+
 impl KernelFeature {
     /// Returns the feature that the kernel needs to create links of a kind. `None` if no driver creates this kind.
     #[must_use]
@@ -61,8 +68,8 @@ impl KernelFeature {
     }
 
     /// Returns the names under which the kernel knows this feature.
-    const fn names(self) -> (Option<&'static str>, &'static str, &'static str) {
-        match self {
+    const fn names(self) -> KernelNames {
+        let (link_kind, module, option) = match self {
             Self::Ifb => (Some("ifb"), "ifb", "CONFIG_IFB"),
             Self::Tbf => (None, "sch_tbf", "CONFIG_NET_SCH_TBF"),
             Self::Htb => (None, "sch_htb", "CONFIG_NET_SCH_HTB"),
@@ -79,26 +86,27 @@ impl KernelFeature {
             Self::Tun => (Some("tun"), "tun", "CONFIG_TUN"),
             Self::Vrf => (Some("vrf"), "vrf", "CONFIG_NET_VRF"),
             Self::Wireguard => (Some("wireguard"), "wireguard", "CONFIG_WIREGUARD"),
-        }
+        };
+        KernelNames { link_kind, module, option }
     }
 
     /// Returns the kind of links (`IFLA_INFO_KIND`) that need this feature. `None` for queueing disciplines,
     /// classifiers and actions.
     #[must_use]
     pub const fn link_kind(self) -> Option<&'static str> {
-        self.names().0
+        self.names().link_kind
     }
 
     /// Returns the kernel module, as `modprobe` takes it.
     #[must_use]
     pub const fn module(self) -> &'static str {
-        self.names().1
+        self.names().module
     }
 
     /// Returns the kernel's build option for this feature, for example `CONFIG_VXLAN`.
     #[must_use]
     pub const fn option(self) -> &'static str {
-        self.names().2
+        self.names().option
     }
 }
 

@@ -14,7 +14,22 @@ use crate::hash::{hash, hex_of_sha512};
 const ROUTE_METRICS: u32 = 1 << 30;
 
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
-const ALIAS: usize = 255;
+pub(crate) const MAX_ALIAS: usize = 255;
+
+/// The longest comment of an nftables rule or element in bytes (`NFT_COMMENT_MAXLEN`).
+pub(crate) const MAX_COMMENT: usize = 128;
+
+/// The number of hexadecimal digits of each hash in a comment or alias.
+const HASH_DIGITS: usize = 16;
+
+/// The length of a printed [`OwnerTag`]: two hashes and a hyphen.
+pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
+
+// The lower 29 bits of a link group are a hash of the network's name. The upper 3 bits are the link's role.
+const GROUP_HASH_MASK: u32 = 0x1fff_ffff;
+const LEAVING_GROUPS: u32 = 0x2000_0000;
+const ENDPOINT_GROUPS: u32 = 0x4000_0000;
+const SHARED_GROUPS: u32 = 0x6000_0000;
 
 /// The prefix that marks the name of another program's link in [`Owner::full_alias`].
 const FOREIGN: &str = "foreign:";
@@ -25,14 +40,14 @@ const FOREIGN: &str = "foreign:";
 /// groups as signed numbers.
 #[must_use]
 pub fn network_group(network: &str) -> u32 {
-    u32::from_be_bytes(hash(network)) & 0x1fff_ffff | 0x4000_0000
+    u32::from_be_bytes(hash(network)) & GROUP_HASH_MASK | ENDPOINT_GROUPS
 }
 
 /// Returns the link group (`IFLA_GROUP`) of endpoints that a DEL is removing from `network`. They do not count as
 /// endpoints any more, and GC deletes them if the DEL was killed.
 #[must_use]
 pub fn leaving_group(network: &str) -> u32 {
-    network_group(network) & 0x1fff_ffff | 0x2000_0000
+    network_group(network) & GROUP_HASH_MASK | LEAVING_GROUPS
 }
 
 /// Returns the link group (`IFLA_GROUP`) of links that cnm has created for all endpoints of `network`, like a bridge.
@@ -41,19 +56,19 @@ pub fn leaving_group(network: &str) -> u32 {
 /// that the link belongs to cnm even if ADD was killed in between.
 #[must_use]
 pub fn shared_group(network: &str) -> u32 {
-    network_group(network) & 0x1fff_ffff | 0x6000_0000
+    network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
 }
 
 /// Returns whether a group is [`shared_group`] of some network.
 #[must_use]
 pub const fn is_shared_group(group: u32) -> bool {
-    group >> 29 == 0x6000_0000 >> 29
+    group & !GROUP_HASH_MASK == SHARED_GROUPS
 }
 
 /// Returns whether a group is [`network_group`] or [`leaving_group`] of some network.
 #[must_use]
 pub const fn is_endpoint_group(group: u32) -> bool {
-    matches!(group >> 29, 1 | 2)
+    matches!(group & !GROUP_HASH_MASK, LEAVING_GROUPS | ENDPOINT_GROUPS)
 }
 
 /// The identity of an attachment: one interface of a container on one network.
@@ -140,8 +155,8 @@ impl Owner {
     #[must_use]
     pub fn tag(&self) -> OwnerTag {
         OwnerTag {
-            network: hex_of_sha512(&self.network, 16),
-            endpoint: hex_of_sha512(&format!("{}:{}", self.ifname, self.container), 16),
+            network: hex_of_sha512(&self.network, HASH_DIGITS),
+            endpoint: hex_of_sha512(&format!("{}:{}", self.ifname, self.container), HASH_DIGITS),
         }
     }
 
@@ -152,7 +167,7 @@ impl Owner {
     #[must_use]
     pub fn comment(&self) -> String {
         let text = format!("{}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        cut(text.replace('"', ""), 128)
+        cut(text.replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the comment of a firewall element that all attachments of a container may have: the tag, 16 digits of a
@@ -162,7 +177,7 @@ impl Owner {
         let container = OwnerTag::short_hash(&self.container);
         let text =
             format!("{} {container}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        cut(text.replace('"', ""), 128)
+        cut(text.replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link: the tag, the addresses, then the names, at most 255
@@ -188,7 +203,7 @@ impl Owner {
         let alias =
             |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
         let mut text = alias(&list.join(","));
-        if text.len() > ALIAS {
+        if text.len() > MAX_ALIAS {
             // The alias is too long, so drop the addresses: DEL works without them, but `cnm prune` needs the container
             // id.
             text = alias("?");
@@ -196,7 +211,7 @@ impl Owner {
         if let Some(name) = name {
             text += &format!(", name: {name}");
         }
-        cut(text, ALIAS)
+        cut(text, MAX_ALIAS)
     }
 
     /// Parses an alias made by [`Owner::alias`]. Returns `None` for other aliases, and if the names were truncated.
@@ -212,7 +227,7 @@ impl Owner {
     /// Returns the alias (`IFLA_IFALIAS`) of a link that the endpoints of `network` share: `cnm network <hash> <name>`.
     #[must_use]
     pub fn network_alias(network: &str) -> String {
-        cut(format!("cnm network {} {network}", hex_of_sha512(network, 16)), ALIAS)
+        cut(format!("cnm network {} {network}", hex_of_sha512(network, HASH_DIGITS)), MAX_ALIAS)
     }
 
     /// Returns the network's name in an alias that [`Owner::network_alias`] has made. `None` for other aliases, and if
@@ -274,9 +289,9 @@ impl OwnerTag {
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text = text.strip_prefix("cnm ").unwrap_or(text);
-        let tag = text.get(..33)?;
+        let tag = text.get(..TAG_LENGTH)?;
         let (network, endpoint) = tag.split_once('-')?;
-        let hex = |part: &str| part.len() == 16 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let hex = |part: &str| part.len() == HASH_DIGITS && part.bytes().all(|byte| byte.is_ascii_hexdigit());
         (hex(network) && hex(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
     }
 
@@ -290,38 +305,39 @@ impl OwnerTag {
     /// Reads the hash from a comment made by [`OwnerTag::shared_comment_with_hash`]. `None` if it has none.
     #[must_use]
     pub fn read_hash(comment: &str) -> Option<&str> {
-        let digits = comment.get(34..50)?;
-        (comment.get(33..34) == Some(" ") && digits.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(digits)
+        let after_tag = comment.get(TAG_LENGTH..)?.strip_prefix(' ')?;
+        let digits = after_tag.get(..HASH_DIGITS)?;
+        digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(digits)
     }
 
     /// Returns the tag of objects that the endpoints of `network` share.
     #[must_use]
     pub fn shared(network: &str) -> Self {
-        Self { network: hex_of_sha512(network, 16), endpoint: "0".repeat(16) }
+        Self { network: hex_of_sha512(network, HASH_DIGITS), endpoint: "0".repeat(HASH_DIGITS) }
     }
 
     /// Returns the comment of a firewall rule or element that the endpoints of `network` share.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
-        cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), 128)
+        cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the comment of a firewall rule that the endpoints of `network` share, with a hash of the text `of`.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
-        cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), 128)
+        cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the first 16 hexadecimal digits of the SHA-512 hash of a string.
     #[must_use]
     pub fn short_hash(text: &str) -> String {
-        hex_of_sha512(text, 16)
+        hex_of_sha512(text, HASH_DIGITS)
     }
 
     /// Returns the hash of a network's name, to compare with [`OwnerTag::network`].
     #[must_use]
     pub fn network_hash(network: &str) -> String {
-        hex_of_sha512(network, 16)
+        hex_of_sha512(network, HASH_DIGITS)
     }
 
     /// Reads the names of the foreign links from an alias made by [`Owner::full_alias`].

@@ -7,6 +7,10 @@ use ipnet::IpNet;
 
 use crate::{Backend, Family};
 
+const IPPROTO_TCP: u8 = 6;
+const IPPROTO_UDP: u8 = 17;
+const IPPROTO_SCTP: u8 = 132;
+
 /// The published ports of one address of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
@@ -92,9 +96,9 @@ impl Protocol {
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {
-            Self::Tcp => 6,
-            Self::Udp => 17,
-            Self::Sctp => 132,
+            Self::Tcp => IPPROTO_TCP,
+            Self::Udp => IPPROTO_UDP,
+            Self::Sctp => IPPROTO_SCTP,
         }
     }
 
@@ -102,9 +106,9 @@ impl Protocol {
     #[must_use]
     pub const fn of_number(number: u8) -> Option<Self> {
         match number {
-            6 => Some(Self::Tcp),
-            17 => Some(Self::Udp),
-            132 => Some(Self::Sctp),
+            IPPROTO_TCP => Some(Self::Tcp),
+            IPPROTO_UDP => Some(Self::Udp),
+            IPPROTO_SCTP => Some(Self::Sctp),
             _ => None,
         }
     }

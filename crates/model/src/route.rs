@@ -6,6 +6,9 @@ use ipnet::IpNet;
 
 use crate::network_group;
 
+/// The metric that the kernel gives to an IPv6 route that is added without one.
+const IP6_RT_PRIO_USER: u32 = 1024;
+
 /// An address of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Address {
@@ -72,7 +75,7 @@ impl Route {
     /// Returns whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.
     #[must_use]
     pub const fn has_default_metric(&self) -> bool {
-        matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), 1024))
+        matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), IP6_RT_PRIO_USER))
     }
 
     /// Returns a route of last resort: an `unreachable` route to `subnet` with a very high metric. While the real route

@@ -77,11 +77,31 @@ impl Attributes {
     pub fn changes(&self, link: &Link) -> Vec<Change> {
         let name = || LinkName::Index(link.index);
         let mut changes = Vec::new();
-        changes.extend(self.mtu.filter(|mtu| *mtu != link.mtu).map(|mtu| Change::Mtu(name(), mtu)));
-        changes.extend(self.mac.filter(|mac| Some(*mac) != link.mac).map(|mac| Change::Mac(name(), mac)));
-        changes.extend(self.promisc.filter(|on| *on != link.promisc).map(|on| Change::Promisc(name(), on)));
-        changes.extend(self.allmulti.filter(|on| *on != link.allmulti).map(|on| Change::AllMulticast(name(), on)));
-        changes.extend(self.txqlen.filter(|size| *size != link.txqlen).map(|size| Change::QueueLength(name(), size)));
+        if let Some(mtu) = self.mtu
+            && mtu != link.mtu
+        {
+            changes.push(Change::Mtu(name(), mtu));
+        }
+        if let Some(mac) = self.mac
+            && Some(mac) != link.mac
+        {
+            changes.push(Change::Mac(name(), mac));
+        }
+        if let Some(promisc) = self.promisc
+            && promisc != link.promisc
+        {
+            changes.push(Change::Promisc(name(), promisc));
+        }
+        if let Some(allmulti) = self.allmulti
+            && allmulti != link.allmulti
+        {
+            changes.push(Change::AllMulticast(name(), allmulti));
+        }
+        if let Some(txqlen) = self.txqlen
+            && txqlen != link.txqlen
+        {
+            changes.push(Change::QueueLength(name(), txqlen));
+        }
         changes
     }
 }

@@ -1,6 +1,6 @@
 //! Marks the firewall objects that were taken over from the releases 0.1.0-alpha and 0.1.0-beta.
 
-use crate::owner::{OwnerTag, cut};
+use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 
 /// The marker after the tag in the comment of an object from an earlier release. Do not change the words: 0.1.0 writes
 /// them, too.
@@ -10,8 +10,8 @@ impl OwnerTag {
     /// Returns `comment` with the marker for objects from an earlier release inserted after its tag.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
-        match comment.split_at_checked(33) {
-            Some((tag, names)) if !Self::is_outdated(comment) => cut(format!("{tag}{OUTDATED}{names}"), 128),
+        match comment.split_at_checked(TAG_LENGTH) {
+            Some((tag, names)) if !Self::is_outdated(comment) => cut(format!("{tag}{OUTDATED}{names}"), MAX_COMMENT),
             _ => comment.to_owned(),
         }
     }
@@ -19,7 +19,7 @@ impl OwnerTag {
     /// Returns whether [`OwnerTag::outdated_comment`] has made the comment.
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
-        comment.get(33..).is_some_and(|rest| rest.starts_with(OUTDATED))
+        comment.get(TAG_LENGTH..).is_some_and(|rest| rest.starts_with(OUTDATED))
     }
 }
 

@@ -44,8 +44,8 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
         .iter()
         .map(|directory| Path::new(directory).join(kind))
         .find_map(|program| {
-            let found = fs::metadata(&program).ok().filter(Metadata::is_file)?;
-            Some((program, found))
+            let metadata = fs::metadata(&program).ok().filter(Metadata::is_file)?;
+            Some((program, metadata))
         })
         .ok_or_else(|| {
             Error::internal(format!("failed to find plugin {kind:?} in path [{}]", directories.join(" ")))
@@ -116,7 +116,7 @@ pub(crate) struct Delegate<'a> {
     /// The plugin, if it is in the executable of this process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
     /// Whether cnm has a plugin of this name.
-    has_own_name: bool,
+    has_cnm_name: bool,
     request: Cow<'a, Request>,
 }
 
@@ -133,15 +133,17 @@ impl<'a> Delegate<'a> {
         kind: &str,
         built_in: &[&'a (dyn Plugin + Sync)],
     ) -> Result<Self, Error> {
-        let (program, found) = find_with_metadata(&request.path, kind)?;
-        let own = built_in.iter().copied().find(|plugin| plugin.name() == kind.strip_suffix("-ipam").unwrap_or(kind));
-        let built_in = own.filter(|_| is_own_executable(&found));
-        Ok(Self { program, built_in, has_own_name: own.is_some(), request })
+        let (program, metadata) = find_with_metadata(&request.path, kind)?;
+        let name = kind.strip_suffix("-ipam").unwrap_or(kind);
+        let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
+        let has_cnm_name = cnm_plugin.is_some();
+        let built_in = if has_cnm_name && is_own_executable(&metadata) { cnm_plugin } else { None };
+        Ok(Self { program, built_in, has_cnm_name, request })
     }
 
     /// Returns whether the delegate is one of cnm's plugins.
-    pub(crate) fn is_own(&self) -> bool {
-        self.built_in.is_some() || (self.has_own_name && ask_for_keys(&self.program).is_some())
+    pub(crate) fn is_cnm_plugin(&self) -> bool {
+        self.built_in.is_some() || (self.has_cnm_name && ask_for_keys(&self.program).is_some())
     }
 
     /// Runs a CNI command that has no result: through `call` if the plugin is built in, otherwise as a child process.
@@ -215,8 +217,10 @@ impl Ipam for Delegate<'_> {
         };
         // A plugin that does not support REPAIR fails with "unknown … REPAIR".
         // COMPAT(0.1.0): so does the DHCP daemon of that release.
-        let is_unknown = |error: &Error| error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR);
-        (!outcome.as_ref().is_err_and(is_unknown)).then_some(outcome)
+        match outcome {
+            Err(error) if error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR) => None,
+            outcome => Some(outcome),
+        }
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -237,7 +241,8 @@ impl Ipam for Delegate<'_> {
 /// Returns whether a file is the executable of this process, or a copy that was installed with it. `false` if that is
 /// not known: then the file is executed, which also works.
 fn is_own_executable(program: &Metadata) -> bool {
-    own_path().and_then(|own| fs::metadata(own).ok()).is_some_and(|own| copy_identity(&own) == copy_identity(program))
+    let Some(executable) = own_path() else { return false };
+    fs::metadata(executable).is_ok_and(|metadata| copy_identity(&metadata) == copy_identity(program))
 }
 
 #[cfg(test)]

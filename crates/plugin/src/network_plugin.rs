@@ -39,7 +39,7 @@ impl<D: Driver> NetworkPlugin<D> {
     /// Finds the IPAM plugin like [`Self::ipam`], but returns `None` for a third-party plugin if the request sets
     /// [`cni::OWN_IPAM_ONLY`].
     fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
-        Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_own()))
+        Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_cnm_plugin()))
     }
 }
 
@@ -112,7 +112,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
-        let ipam = self.ipam(&driver, request)?.filter(Delegate::is_own);
+        let ipam = self.ipam(&driver, request)?.filter(Delegate::is_cnm_plugin);
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));
         verbs.repair(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())

@@ -9,9 +9,9 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use cni::{Attachment, Code, Error};
+use cni::{Attachment, Error};
 use lifecycle::Failures;
 use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
 use system::file::{self, Access, Durability, file_names};
@@ -26,26 +26,33 @@ const TEMPORARY: &str = "new";
 
 /// Adds cleanups to the file of an endpoint.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    let write = |directory: &str| {
-        let path = run_path(directory).join(owner.tag().to_string());
-        let mut all = read(&path).map(|(_, recorded)| recorded).unwrap_or_default();
-        if cleanups.iter().all(|cleanup| all.contains(cleanup)) {
-            return Ok(());
-        }
-        all.retain(|cleanup| !cleanups.contains(cleanup));
-        let lines: String = cleanups.iter().chain(&all).map(|cleanup| print(cleanup) + "\n").collect();
-        let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
-        file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
-    };
-
     // cnm's Kubernetes pod has a private /run, into which only the host's lock files are mounted. The host would not
     // see a file there, so use /run only if it is on the same file system as the host lock.
-    let device = |path: &str| fs::metadata(path).map(|file| file.dev()).ok();
-    let [first, second] = DIRECTORIES;
-    if device(HOST_LOCK).is_none_or(|lock| Some(lock) == device("/run")) && write(first).is_ok() {
+    let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
+    let [preferred, fallback] = DIRECTORIES;
+    if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
         return Ok(());
     }
-    write(second).map_err(|error| io_error("write to", Path::new(second), &error))
+    record_in(fallback, owner, cleanups).map_err(|error| Error::io("write to", fallback, error))
+}
+
+/// Returns the device number of the file system that holds `path`, or `None` if the path cannot be examined.
+fn file_system_of(path: &str) -> Option<u64> {
+    fs::metadata(path).map(|file| file.dev()).ok()
+}
+
+/// Adds `cleanups` to the endpoint's file in `directory`, unless the file already lists them all.
+fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
+    let path = run_path(directory).join(owner.tag().to_string());
+    let mut recorded = read(&path).map(|(_, recorded)| recorded).unwrap_or_default();
+    if cleanups.iter().all(|cleanup| recorded.contains(cleanup)) {
+        return Ok(());
+    }
+
+    recorded.retain(|cleanup| !cleanups.contains(cleanup));
+    let lines: String = cleanups.iter().chain(&recorded).map(|cleanup| print(cleanup) + "\n").collect();
+    let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
+    file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
 /// DEL: executes the cleanups of an endpoint, and deletes its file.
@@ -65,11 +72,11 @@ pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Err
 pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
-        let mut paths: Vec<PathBuf> = Vec::new();
         for name in file_names(&directory).unwrap_or_default() {
-            paths.extend(name.starts_with(&OwnerTag::network_hash(network)).then(|| directory.join(name)));
-        }
-        for path in paths.iter().map(|path| path.with_extension("")) {
+            if !name.starts_with(&OwnerTag::network_hash(network)) {
+                continue;
+            }
+            let path = directory.join(name).with_extension("");
             if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
                 failures.add(execute(kernel, network, &path));
             }
@@ -89,7 +96,7 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Er
             // Ignore EROFS: some runtimes see /run read-only. The file may stay, because repeating the cleanups is
             // harmless.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
-            removed => removed.map_err(|error| io_error("delete", path, &error))?,
+            removed => removed.map_err(|error| Error::io("delete", path, error))?,
         }
     }
     // Remove the directory if it is empty. This fails while other endpoints have files in it.
@@ -133,10 +140,6 @@ fn parse(line: &str) -> Option<Cleanup> {
         ("vrf", name) => Cleanup::VrfPort(name.into()),
         _ => return None,
     })
-}
-
-fn io_error(verb: &str, path: &Path, error: &io::Error) -> Error {
-    Error::new(Code::Io, format!("cannot {verb} {}: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ impl AddResult {
             object.push(key, family.finish());
         }
 
-        if object.0.len() == 1 {
+        if self.ips.is_empty() {
             return Err(Error::internal("cannot convert: no valid IP addresses"));
         }
         object.push("dns", dns_json(&self.dns, Version::V0_2_0));
@@ -74,21 +74,21 @@ impl AddResult {
 
 fn interface_json(interface: &Interface, version: Version) -> Json {
     let mut object = Members::new();
-    let newest = version >= Version::V1_1_0;
+    let has_1_1_fields = version >= Version::V1_1_0;
     if version < Version::V1_0_0 {
         object.text("name", &interface.name);
         object.nonempty("mac", &interface.mac);
     } else {
         object.nonempty("mac", &interface.mac);
-        object.nonzero("mtu", if newest { interface.mtu } else { 0 });
+        object.nonzero("mtu", if has_1_1_fields { interface.mtu } else { 0 });
         object.text("name", &interface.name);
     }
 
-    if newest {
+    if has_1_1_fields {
         object.nonempty("pciID", &interface.pci_id);
     }
     object.nonempty("sandbox", &interface.sandbox);
-    if newest {
+    if has_1_1_fields {
         object.nonempty("socketPath", &interface.socket_path);
     }
     object.finish()

@@ -22,8 +22,8 @@ impl Json {
             } else {
                 error.to_string()
             };
-            invisible_mistake(&text, &error)
-                .or_else(|| other_language(&text, &error))
+            explain_invisible_mistake(&text, &error)
+                .or_else(|| explain_foreign_syntax(&text, &error))
                 .unwrap_or_else(|| Error::new(Code::Decoding, msg))
         })
     }
@@ -31,7 +31,7 @@ impl Json {
 
 /// Explains a syntax error that editors do not show: a wrong encoding, or a Unicode character that is invisible or
 /// looks like ASCII. Returns `None` for other errors.
-fn invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
+fn explain_invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
     if text.contains('\0') {
         let msg = "the text is not UTF-8, but probably UTF-16: it has NUL bytes";
         return Some(Error::new(Code::Decoding, msg).with_details("save the file as UTF-8"));
@@ -56,16 +56,22 @@ fn invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
 
 /// Explains a syntax error that comes from another language, such as a comment or Python's `True`. Returns `None` for
 /// other errors.
-fn other_language(text: &str, error: &serde_json::Error) -> Option<Error> {
+fn explain_foreign_syntax(text: &str, error: &serde_json::Error) -> Option<Error> {
+    /// The texts with which a mistake begins, its name, and advice.
     const MISTAKES: [(&[&str], &str, &str); 4] = [
         (&["//", "/*", "#"], "a comment", "delete it: JSON has no comments"),
         (&["```", "~~~"], "a Markdown fence", "delete the lines before and after the JSON object"),
         (&["True", "False", "TRUE", "FALSE"], "a boolean with a capital letter", "write true or false"),
         (&["None", "NULL"], "a null value of another language", "write null, or leave out the key"),
     ];
+
+    if error.is_eof() {
+        return None;
+    }
+
     let line = error.line();
     let column = error.column();
-    let rest = text.split('\n').nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..).filter(|_| !error.is_eof())?;
+    let rest = text.split('\n').nth(line.checked_sub(1)?)?.get(column.checked_sub(1)?..)?;
     let (_, name, advice) = MISTAKES.iter().find(|(starts, ..)| starts.iter().any(|start| rest.starts_with(start)))?;
     Some(Error::new(Code::Decoding, format!("{name} at line {line} column {column}")).with_details(*advice))
 }

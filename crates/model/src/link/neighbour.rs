@@ -25,7 +25,7 @@ impl FdbEntry {
     /// Returns the host to which this entry floods; `None` for other entries.
     #[must_use]
     pub fn floods_to(&self) -> Option<IpAddr> {
-        self.vtep.filter(|_| self.mac == Mac([0; 6]))
+        if self.mac == Mac([0; 6]) { self.vtep } else { None }
     }
 }
 

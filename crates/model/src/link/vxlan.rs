@@ -2,6 +2,13 @@
 
 use std::net::IpAddr;
 
+// The lengths of the headers in a VXLAN packet, in bytes.
+const ETHERNET_HEADER: u32 = 14;
+const VXLAN_HEADER: u32 = 8;
+const UDP_HEADER: u32 = 8;
+const IPV4_HEADER: u32 = 20;
+const IPV6_HEADER: u32 = 40;
+
 /// The settings of a VXLAN device. The kernel cannot change them later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vxlan {
@@ -24,7 +31,8 @@ impl Vxlan {
     /// is the address of the tunnel.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
-        if local.is_ipv4() { 14 + 8 + 8 + 20 } else { 14 + 8 + 8 + 40 }
+        let ip_header = if local.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
+        ETHERNET_HEADER + VXLAN_HEADER + UDP_HEADER + ip_header
     }
 
     /// Compares the existing device `have` with these wanted settings. Returns the first difference as the end of a
