@@ -9,6 +9,22 @@ use ipnet::IpNet;
 
 use crate::{Address, Family, Netns, Resource, Route, Sysctl};
 
+/// Whether the kernel runs IPv6 duplicate address detection (DAD) for new addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dad {
+    /// An address is usable only after the kernel has checked that no neighbour has it.
+    Enabled,
+    /// An address is usable at once (`IFA_F_NODAD`).
+    Disabled,
+}
+
+/// Whether the kernel announces a link's addresses to its neighbours.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Announce {
+    OnLinkUp,
+    Never,
+}
+
 /// Sets the interface of each address in a lease: its index in `interfaces` of the result.
 ///
 /// # Errors
@@ -29,11 +45,11 @@ pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: us
 /// an interface belong to every link.
 #[must_use]
 pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
-    let is_own = |ip: &&Ip| {
+    let is_on_link = |ip: &&Ip| {
         ip.interface.is_none()
             || result.interface_of(ip).is_some_and(|link| link.name == ifname && !link.sandbox.is_empty())
     };
-    result.ips.iter().filter(is_own).cloned().collect()
+    result.ips.iter().filter(is_on_link).cloned().collect()
 }
 
 /// Returns whether one of the addresses is of this family.
@@ -59,14 +75,14 @@ pub fn main_address(ips: &[Ip]) -> Option<IpAddr> {
 pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     match subnet.network() {
         IpAddr::V4(v4) => u32::from(v4).checked_add(1).map(|bits| IpAddr::V4(bits.into())),
-        IpAddr::V6(six) => u128::from(six).checked_add(1).map(|bits| IpAddr::V6(bits.into())),
+        IpAddr::V6(v6) => u128::from(v6).checked_add(1).map(|bits| IpAddr::V6(bits.into())),
     }
 }
 
 /// Returns the resources that configure a container's link with a lease: its addresses, the state up, and its routes.
 #[must_use]
-pub fn link_resources(link: &str, lease: &AddResult, nodad: bool) -> Vec<Resource> {
-    resources(link, lease, nodad, false)
+pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> {
+    resources(link, lease, dad, Announce::Never)
 }
 
 /// Returns the same resources as [`link_resources`], and also makes the kernel announce the addresses (gratuitous ARP,
@@ -75,11 +91,11 @@ pub fn link_resources(link: &str, lease: &AddResult, nodad: bool) -> Vec<Resourc
 /// Duplicate address detection is skipped, because the kernel does not announce an IPv6 address while it is checked.
 #[must_use]
 pub fn announced_link_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
-    resources(link, lease, true, true)
+    resources(link, lease, Dad::Disabled, Announce::OnLinkUp)
 }
 
 /// Describes addresses, state and routes of a link in a sandbox.
-fn resources(link: &str, lease: &AddResult, nodad: bool, announced: bool) -> Vec<Resource> {
+fn resources(link: &str, lease: &AddResult, dad: Dad, announce: Announce) -> Vec<Resource> {
     let netns = Netns::Sandbox;
     let mut resources = Vec::new();
 
@@ -87,16 +103,16 @@ fn resources(link: &str, lease: &AddResult, nodad: bool, announced: bool) -> Vec
     if has_family(&lease.ips, Family::V6) {
         resources.push(Resource::Ipv6 { link: link.to_owned() });
         resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/keep_addr_on_down"), "1"));
-        if announced {
+        if announce == Announce::OnLinkUp {
             resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/ndisc_notify"), "1"));
         }
     }
-    if announced && has_family(&lease.ips, Family::V4) {
+    if announce == Announce::OnLinkUp && has_family(&lease.ips, Family::V4) {
         resources.push(Resource::ArpNotify { link: link.to_owned() });
     }
 
     resources.extend(lease.ips.iter().map(|ip| {
-        let address = Address::new(ip.address, nodad);
+        let address = Address::new(ip.address, dad == Dad::Disabled);
         Resource::Address { netns, link: link.to_owned(), address }
     }));
     resources.push(Resource::Up { netns, link: link.to_owned() });

@@ -27,6 +27,12 @@ impl Address {
     pub const fn new(net: IpNet, nodad: bool) -> Self {
         Self { net, nodad, noprefixroute: false }
     }
+
+    /// Returns an address that is usable at once, because it skips IPv6 duplicate address detection.
+    #[must_use]
+    pub const fn without_dad(net: IpNet) -> Self {
+        Self { net, nodad: true, noprefixroute: false }
+    }
 }
 
 /// A route as the kernel takes it.

@@ -6,7 +6,7 @@ use cni::json::Node;
 use cni::{Code, Command, Dns, Error, Request};
 use ipnet::IpNet;
 use model::configuration::{MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
-use model::interface::first_address;
+use model::interface::{Dad, first_address};
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
@@ -65,7 +65,7 @@ pub struct Bridge {
     pub(crate) promisc: bool,
     pub(crate) isolated_port: bool,
     pub(crate) spoof_check: bool,
-    pub(crate) dad: bool,
+    pub(crate) dad: Dad,
     pub(crate) stay_down: bool,
     pub(crate) mac: Option<Mac>,
     /// The VLAN of untagged frames; 0 if the configuration names none.
@@ -130,7 +130,7 @@ impl Bridge {
             promisc: conf.flag("promiscMode")?,
             isolated_port: conf.flag("portIsolation")?,
             spoof_check: conf.flag("macspoofchk")?,
-            dad: conf.flag("enabledad")?,
+            dad: if conf.flag("enabledad")? { Dad::Enabled } else { Dad::Disabled },
             stay_down: conf.flag("disableContainerInterface")?,
             mac,
             vlan,

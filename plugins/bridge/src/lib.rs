@@ -11,7 +11,7 @@ mod sysctls;
 use cni::{AddResult, Error, Interface, Ip, Request};
 pub use conf::{Bridge, OtherHosts};
 use ipnet::IpNet;
-use model::interface::main_address;
+use model::interface::{Dad, main_address};
 use model::{
     Address, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkKind, LinkSpec, Mac, Need, Netns,
     Network, Owner, Peer, PortFlags, Resource, RoutingRule, SharedResource, VlanRange, network_group,
@@ -70,13 +70,14 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 
     fn network(&self) -> Network {
+        // No duplicate address detection in an overlay: several hosts may have the same gateway address.
+        let dad = if self.other_hosts == OtherHosts::None { self.dad } else { Dad::Disabled };
         let bridge = LinkSpec {
             mtu: self.mtu,
             master: self.vrf.clone(),
             up: true,
             promisc: self.promisc,
-            // No duplicate address detection in an overlay: several hosts may have the same gateway address.
-            initial_sysctls: sysctls::of_gateway(&self.bridge, self.dad && self.other_hosts == OtherHosts::None),
+            initial_sysctls: sysctls::of_gateway(&self.bridge, dad),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
 
@@ -261,7 +262,7 @@ impl Bridge {
         let device = self.gateway_device();
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
         for gateway in lease.ips.iter().filter_map(lease::gateway_address) {
-            let address = Address::new(gateway, !self.dad);
+            let address = Address::new(gateway, self.dad == Dad::Disabled);
             let link = device.clone();
             let force = self.force_address;
             resources.push(SharedResource::Address { link, address, force });
@@ -301,7 +302,7 @@ impl Bridge {
     fn endpoint_resources(&self, owner: &Owner, lease: &AddResult) -> Vec<Resource> {
         let link = &owner.ifname;
         let mut resources = sysctls::of_sandbox(link, self.dad);
-        resources.extend(model::interface::link_resources(link, lease, !self.dad));
+        resources.extend(model::interface::link_resources(link, lease, self.dad));
 
         for ip in &lease.ips {
             let family = Family::of(ip.address.addr());

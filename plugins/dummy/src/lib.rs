@@ -5,7 +5,7 @@
 
 use cni::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::is_deleting;
-use model::interface::{assign_interface, link_resources};
+use model::interface::{Dad, assign_interface, link_resources};
 use model::{
     Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, network_group,
 };
@@ -59,6 +59,6 @@ Keys: ipam (required), dns";
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
         // The network has no other endpoint, so no address can be a duplicate.
-        Ok(Join { endpoint: link_resources(&owner.ifname, &result, true), result, ..Join::default() })
+        Ok(Join { endpoint: link_resources(&owner.ifname, &result, Dad::Disabled), result, ..Join::default() })
     }
 }

@@ -7,7 +7,7 @@ mod device;
 
 use cni::{AddResult, Command, Dns, Error, Interface, Request};
 use device::Device;
-use model::interface::{assign_interface, link_resources};
+use model::interface::{Dad, assign_interface, link_resources};
 use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};
 
 /// A parsed `host-device` configuration: the host interface that is moved into the container.
@@ -70,7 +70,7 @@ A card with a driver for DPDK stays where it is, and every device with DPDKMode:
         }
         let endpoint = match &self.ipam {
             _ if self.is_driven_by_program => Vec::new(),
-            Some(_) => link_resources(link, &result, false),
+            Some(_) => link_resources(link, &result, Dad::Enabled),
             None => vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }],
         };
         Ok(Join { endpoint, result, ..Join::default() })

@@ -45,7 +45,7 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
             continue;
         }
         check_address(address, &mut leased())?;
-        let address = Address::new(IpNet::from(address), true);
+        let address = Address::without_dad(IpNet::from(address));
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(leased().map(|ip| {
             let priority = owner.route_metric();

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use cni::{AddResult, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_invalid_if, is_deleting, masquerade_backend, mtu};
-use model::interface::{assign_interface, first_address, has_family, link_resources};
+use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
 use model::{
     Address, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkSpec, Mac, Need, Netns,
     Network, Owner, Peer, Resource, Route, SharedResource, Sysctl, network_group,
@@ -120,7 +120,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 /// is routed through the gateway.
 fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
-    for mut resource in link_resources(link, lease, true) {
+    for mut resource in link_resources(link, lease, Dad::Disabled) {
         match &mut resource {
             Resource::Address { address, .. } => address.noprefixroute = true,
             Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| is_neighbour(hop, lease)),
@@ -159,7 +159,7 @@ fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
 fn on_host(link: &str, ip: &Ip) -> Vec<Resource> {
     let netns = Netns::Host;
     let link = || link.to_owned();
-    let address = ip.gateway.map(|gateway| Address::new(IpNet::from(gateway), true));
+    let address = ip.gateway.map(|gateway| Address::without_dad(IpNet::from(gateway)));
     let route = Route { scope: Some(SCOPE_HOST), ..Route::new(IpNet::from(ip.address.addr()), None) };
     let address = address.map(|address| Resource::Address { netns, link: link(), address });
     address.into_iter().chain([Resource::Route { netns, link: link(), route }]).collect()

@@ -5,7 +5,7 @@
 
 use cni::{AddResult, Error, Request};
 use model::configuration::{ignore_invalid_if, is_deleting, link_name};
-use model::interface::{addresses_of, link_resources};
+use model::interface::{Dad, addresses_of, link_resources};
 use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Owner, Resource, VrfPort};
 
 /// The plugin `vrf`, with its parsed and validated configuration.
@@ -42,7 +42,7 @@ Keys:
         let lease = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
-        for resource in link_resources(&owner.ifname, &lease, true) {
+        for resource in link_resources(&owner.ifname, &lease, Dad::Disabled) {
             match resource {
                 Resource::Address { address, .. } => addresses.push(address),
                 Resource::Route { route, .. } => routes.push(route),
