@@ -31,16 +31,20 @@ pub(crate) fn parse(request: &Request) -> Result<Limiter, Error> {
     let runtime = request.runtime_config()?.map(|runtime| runtime.object("bandwidth")).transpose()?.flatten();
     // If the configuration sets any rate or burst, all rates and bursts in `runtimeConfig` are ignored. The same rule
     // applies to the lists of subnets.
-    let rates = source(&conf, runtime.as_ref(), &[INGRESS, EGRESS].concat())?;
+    let rates = select_source(&conf, runtime.as_ref(), &[INGRESS, EGRESS].concat())?;
     Ok(Limiter {
         ingress: parse_limit(rates, INGRESS)?,
         egress: parse_limit(rates, EGRESS)?,
-        limited: parse_subnets(source(&conf, runtime.as_ref(), &[UNSHAPED, SHAPED])?)?,
+        limited: parse_subnets(select_source(&conf, runtime.as_ref(), &[UNSHAPED, SHAPED])?)?,
     })
 }
 
 /// Returns `conf` if it has any of `keys`, else `runtime`.
-fn source<'n, 'a>(conf: &'n Node<'a>, runtime: Option<&'n Node<'a>>, keys: &[&str]) -> Result<&'n Node<'a>, Error> {
+fn select_source<'n, 'a>(
+    conf: &'n Node<'a>,
+    runtime: Option<&'n Node<'a>>,
+    keys: &[&str],
+) -> Result<&'n Node<'a>, Error> {
     for key in keys {
         if conf.get(key)?.is_some() {
             return Ok(conf);
@@ -76,10 +80,10 @@ fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Opti
 fn parse_bits(node: &Node<'_>, key: &str) -> Result<u64, Error> {
     match node.get(key)? {
         None => Ok(0),
-        Some(found) => match found.value() {
+        Some(member) => match member.value() {
             Json::Number(number) => {
                 let range = format!("expected a whole number from 0 to {}", u64::MAX);
-                number.as_u64().ok_or_else(|| found.invalid(range))
+                number.as_u64().ok_or_else(|| member.invalid(range))
             }
             // The value is not a number: let `integer` produce the usual type error.
             _ => node.integer(key).map(|_| 0),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use cni::json::Node;
 use cni::{Code, Command, Dns, Error, Request};
 use ipnet::IpNet;
-use model::configuration::{MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
+use model::configuration::{MAX_LINK_NAME, MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
 use model::interface::{Dad, first_address};
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 
@@ -111,7 +111,7 @@ impl Bridge {
             mac => mac?,
         };
 
-        let mut this = Self {
+        let mut network = Self {
             bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
             is_gateway: default_route || conf.flag("isGateway")?,
@@ -147,13 +147,13 @@ impl Bridge {
 
         // DEL and GC must also work if the configuration has become invalid since ADD.
         if !is_deleting(request.command) {
-            this.check(&conf)?;
+            network.check(&conf)?;
         }
-        if request.command == Command::Status && this.is_gateway {
+        if request.command == Command::Status && network.is_gateway {
             let gateways = gateways(request.ipam()?).into_iter();
-            this.gateways = gateways.filter(|gateway| this.has_gateway(Family::of(gateway.addr()))).collect();
+            network.gateways = gateways.filter(|gateway| network.has_gateway(Family::of(gateway.addr()))).collect();
         }
-        Ok(this)
+        Ok(network)
     }
 
     /// Checks keys that depend on each other.
@@ -195,7 +195,7 @@ impl Bridge {
                 .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
                 .with_details("a name has 1 to 15 bytes, without / : % and white space"));
         }
-        if self.gateway_device().len() > 15 {
+        if self.gateway_device().len() > MAX_LINK_NAME {
             let what = format!(
                 "with vlan {}, the gateway's interface {} would have a name of more than 15 bytes",
                 self.vlan,
@@ -272,7 +272,7 @@ fn masquerade(
     });
 
     let backend = masquerade_backend(conf, context, masquerades.contains(&true))?;
-    Ok(masquerades.map(|masquerades| backend.filter(|_| masquerades)))
+    Ok(masquerades.map(|masquerades| if masquerades { backend } else { None }))
 }
 
 /// Returns the gateways of the subnets in `ipam`, read in host-local's format. Invalid values are ignored, because

@@ -81,12 +81,16 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
 
-        let resources = if self.unmanaged {
-            vec![SharedResource::Unmanaged { name: self.bridge.clone(), kind: "bridge" }]
+        let mut resources = Vec::new();
+        if self.unmanaged {
+            resources.push(SharedResource::Unmanaged { name: self.bridge.clone(), kind: "bridge" });
         } else {
-            let vrf = self.vrf.clone().map(|name| SharedResource::Unmanaged { name, kind: "vrf" });
-            vrf.into_iter().chain([SharedResource::Link(bridge)]).collect()
-        };
+            if let Some(vrf) = &self.vrf {
+                resources.push(SharedResource::Unmanaged { name: vrf.clone(), kind: "vrf" });
+            }
+            resources.push(SharedResource::Link(bridge));
+        }
+
         let endpoint_links = EndpointLinks::OnHost { bridge: Some(self.bridge.clone()) };
         Network { resources, endpoint_links, ..Network::default() }
     }
@@ -157,7 +161,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
 
         if self.internal {
             let routed = self.is_gateway && self.icc;
-            let subnets: Vec<IpNet> = result.ips.iter().filter(|_| routed).map(|ip| ip.address).collect();
+            let subnets: Vec<IpNet> =
+                if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
             let rules = RoutingRule::of_internal_network(&owner.network, &self.gateway_device(), &subnets);
             join.network.extend(rules.into_iter().map(SharedResource::Rule));
         }
@@ -165,16 +170,19 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 
     fn needs(&self) -> Vec<Need> {
-        let bridge = Need::Bridge { name: self.bridge.clone(), vlan_filtering: self.vlan_filtering };
+        let mut needs = vec![Need::Bridge { name: self.bridge.clone(), vlan_filtering: self.vlan_filtering }];
+        if !self.gateways.is_empty() {
+            needs.push(Need::Addresses { link: self.gateway_device(), addresses: self.gateways.clone() });
+        }
+        if let Some(backend) = self.masquerade.into_iter().flatten().next() {
+            needs.push(Need::Firewall(backend));
+        }
 
-        let inbound = Family::BOTH.iter().any(|family| self.inbound(*family).is_some());
-        let nftables = self.spoof_check || self.internal || !self.icc || inbound;
-        let masquerade = self.masquerade.into_iter().flatten().next();
-        let backends = masquerade.into_iter().chain(nftables.then_some(model::Backend::Nftables));
-
-        let gateways = (!self.gateways.is_empty())
-            .then(|| Need::Addresses { link: self.gateway_device(), addresses: self.gateways.clone() });
-        std::iter::once(bridge).chain(gateways).chain(backends.map(Need::Firewall)).collect()
+        let filters_inbound = Family::BOTH.iter().any(|family| self.inbound(*family).is_some());
+        if self.spoof_check || self.internal || !self.icc || filters_inbound {
+            needs.push(Need::Firewall(model::Backend::Nftables));
+        }
+        needs
     }
 }
 

@@ -39,7 +39,16 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     if domain.as_deref().is_some_and(|name| !is_domain_name(name)) {
         return Err(conf.invalid_value("domainName", "expected a domain name, for example dns.podman"));
     }
-    // Skip names that are not valid in DNS instead of failing: the container can still be found by its other names.
+
+    let names = collect_names(request, domain.as_deref())?;
+    let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
+    let internal = conf.optional_flag("internal")?;
+    Ok(DnsName { names, domain, internal, gateway_only, is_add: request.command == Command::Add })
+}
+
+/// Returns all DNS names of the container, without duplicates: its name, its aliases and its short id, each also
+/// with `domain` appended.
+fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>, Error> {
     let mut given: Vec<String> = container_name(request)?.into_iter().collect();
     let aliases = aliases(request)?;
     if aliases.len() > MAX_ALIASES && request.command == Command::Add {
@@ -49,6 +58,8 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     for alias in aliases {
         given.push(alias.as_str()?.to_owned());
     }
+
+    // Skip names that are not valid in DNS instead of failing: the container can still be found by its other names.
     let mut names = Vec::new();
     for name in given {
         match host_name(&name) {
@@ -59,21 +70,21 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     }
     let id = request.container_id.get(..SHORT_ID).unwrap_or(&request.container_id);
     names.extend(host_name(id));
-    let mut names = with_domain(names, domain.as_deref());
+    let mut names = with_domain(names, domain);
+
     // COMPAT(0.2.0): that release did not store the additional Nomad names, so CHECK must not require them.
     if request.command != Command::Check {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
-        names.extend(with_domain(of_nomad, domain.as_deref()));
+        names.extend(with_domain(of_nomad, domain));
     }
+
     let mut unique = Vec::with_capacity(names.len());
-    names.into_iter().for_each(|name| {
+    for name in names {
         if !unique.contains(&name) {
             unique.push(name);
         }
-    });
-    let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
-    let internal = conf.get("internal")?.map(|_| conf.flag("internal")).transpose()?;
-    Ok(DnsName { names: unique, domain, internal, gateway_only, is_add: request.command == Command::Add })
+    }
+    Ok(unique)
 }
 
 /// Returns `names`, followed by each name with `domain` appended.
@@ -110,8 +121,8 @@ fn aliases(request: &Request) -> Result<Vec<Node<'_>>, Error> {
     match aliases {
         None => Ok(Vec::new()),
         Some(node) if matches!(node.value(), Json::Object(_)) => {
-            let own = node.entries()?.into_iter().find(|(network, _)| *network == request.network);
-            own.map_or(Ok(Vec::new()), |(_, list)| list.as_list())
+            let network_entry = node.entries()?.into_iter().find(|(network, _)| *network == request.network);
+            network_entry.map_or(Ok(Vec::new()), |(_, list)| list.as_list())
         }
         Some(list) => list.as_list(),
     }

@@ -40,25 +40,31 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let servers = gateways_on_host(&previous, owner, host)?;
-        let internal = self.internal.map_or_else(|| is_internal(&previous, owner, &servers, host), Ok)?;
+        let internal = match self.internal {
+            Some(internal) => internal,
+            None => is_internal(&previous, owner, &servers, host)?,
+        };
+
         let mut result = previous;
         // List the gateways as name servers, too: a container in a VM (Kata Containers) has its own loopback device and
         // cannot reach the resolver at 127.0.0.11.
-        let own: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
-        let others = std::mem::replace(&mut result.dns.nameservers, own);
+        let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
+        let upstream = std::mem::replace(&mut result.dns.nameservers, nameservers);
         // prevResult lists the upstream servers only until this plugin's ADD has replaced them with the resolver.
-        let is_known = self.is_add && !others.contains(&RESOLVER.to_string());
-        let others = others.iter().filter_map(|server| server.parse().ok());
+        let knows_upstream = self.is_add && !upstream.contains(&RESOLVER.to_string());
+        let upstream = upstream.iter().filter_map(|server| server.parse().ok());
+
         let entry = DnsEntry {
             owner: owner.clone(),
             names: self.names.clone(),
             domain: self.domain.clone(),
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
-            forward: is_known.then(|| others.collect()),
+            forward: knows_upstream.then(|| upstream.collect()),
             servers,
             internal,
             gateway_only: self.gateway_only,
         };
+
         let dns = &mut result.dns;
         if let Some(domain) = &self.domain {
             if dns.domain.is_empty() {
@@ -103,11 +109,11 @@ fn gateways_on_host(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Res
     // List the link's addresses instead of looking up a local route: the kernel creates the route to a new IPv6 address
     // with a delay.
     let addresses: Vec<IpAddr> = host.addresses(link.index)?.iter().map(IpNet::addr).collect();
-    let mut found = Vec::new();
+    let mut gateways = Vec::new();
     for gateway in previous.ips.iter().filter_map(|ip| ip.gateway) {
-        if addresses.contains(&gateway) && !found.contains(&gateway) {
-            found.push(gateway);
+        if addresses.contains(&gateway) && !gateways.contains(&gateway) {
+            gateways.push(gateway);
         }
     }
-    Ok(found)
+    Ok(gateways)
 }

@@ -20,15 +20,17 @@ pub(crate) struct Attachment {
 impl Attachment {
     /// Parses `result`, which is `prevResult`. An ingress policy requires an interface on the host.
     pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
-        for (at, index) in result.ips.iter().enumerate().filter_map(|(at, ip)| ip.interface.map(|index| (at, index))) {
+        for (position, ip) in result.ips.iter().enumerate() {
+            let Some(index) = ip.interface else { continue };
             let count = result.interfaces.len();
             if index >= count {
                 let what = format!(
-                    "prevResult.ips[{at}].interface: there is no interface {index}, prevResult.interfaces lists {count}"
+                    "prevResult.ips[{position}].interface: there is no interface {index}, prevResult.interfaces lists {count}"
                 );
                 return Err(Error::config(what));
             }
         }
+
         let on_host = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
         // Do not search by route for a macvlan: its traffic does not pass the host, although the host may have a route
         // to it.
@@ -48,6 +50,7 @@ impl Attachment {
             );
             return Err(Error::config(what).with_details("prevResult.interfaces has no interface on the host"));
         }
+
         // `ptp` gives each container a device of its own, so its rules must not stay until the last container is
         // removed.
         let is_own_device = device.as_ref() == Some(&owner.host_link());

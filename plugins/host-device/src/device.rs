@@ -39,12 +39,14 @@ impl Device {
             if Path::new(PCI).join(id).exists() {
                 pci = Some(id);
             } else if Path::new(AUXILIARY).join(id).exists() {
-                (pci, auxiliary) = (None, Some(id));
+                pci = None;
+                auxiliary = Some(id);
             } else {
                 let msg = format!("runtime config DeviceID {id} not found or unsupported");
                 return Err(Error::config(msg).with_details(format!("it must be a device in {PCI} or {AUXILIARY}")));
             }
         }
+
         let mac = conf.text("hwaddr")?;
         let directory = conf.text("kernelpath")?;
         if let Some(name) = link_name(&conf, "device")? {
@@ -96,8 +98,8 @@ impl Device {
             Self::Pci(address) => {
                 let directory = Path::new(PCI).join(address);
                 // Virtio cards have their `net` directory one level deeper, in `virtioN`.
-                let below = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
-                let virtio = below
+                let entries = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
+                let virtio = entries
                     .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("virtio")));
                 let mut directories = std::iter::once(directory.clone()).chain(virtio);
                 let name = directories.find_map(|directory| first_entry(&directory.join("net")));

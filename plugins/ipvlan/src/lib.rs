@@ -56,6 +56,7 @@ reference plugin:
                 _ => None,
             },
         };
+
         let this = Self {
             parent,
             mode: ignore_invalid_if(deleting, parse_word(&conf, "mode"))?.unwrap_or(IpvlanMode::L2),

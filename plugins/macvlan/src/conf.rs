@@ -65,11 +65,13 @@ impl Macvlan {
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         };
+
         let internal = conf.flag("internal")?;
         let parent = ignore_invalid_if(deleting, Parent::of_conf(&conf, netns))?;
         if !deleting {
-            this.check(&conf, internal, parent.is_some(), netns)?;
+            this.check(&conf, internal, parent.as_ref(), netns)?;
         }
+
         let uplink = match parent {
             Some(parent) => Uplink::Parent(parent),
             None if internal => Uplink::Internal,
@@ -80,8 +82,8 @@ impl Macvlan {
     }
 
     /// Checks keys that depend on each other.
-    fn check(&self, conf: &Node<'_>, internal: bool, has_parent: bool, netns: Netns) -> Result<(), Error> {
-        if internal && (has_parent || netns == Netns::Sandbox) {
+    fn check(&self, conf: &Node<'_>, internal: bool, parent: Option<&Parent>, netns: Netns) -> Result<(), Error> {
+        if internal && (parent.is_some() || netns == Netns::Sandbox) {
             return Err(conf
                 .key_error("internal", "an internal network has a parent interface of its own")
                 .with_details("leave out internal, or leave out master, parent and linkInContainer"));
@@ -93,6 +95,7 @@ impl Macvlan {
                 Err(conf.key_error("hostAddress", "it is only used with \"hostAccess\": true"))
             };
         }
+
         if self.mode != MacvlanMode::Bridge || netns == Netns::Sandbox {
             let why = "the host can only reach endpoints in mode bridge, with a master that is on the host";
             return Err(conf.key_error("hostAccess", why).with_details("use mode bridge without linkInContainer"));

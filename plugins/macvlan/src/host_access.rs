@@ -37,17 +37,22 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
 /// of one endpoint. `wanted` are the addresses that the configuration names.
 pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpAddr], ips: &[Ip]) -> Result<(), Error> {
     for family in Family::BOTH {
-        let leased = || ips.iter().filter(move |ip| Family::of(ip.address.addr()) == family);
-        let own = wanted.iter().copied().find(|address| Family::of(*address) == family);
-        let gateway = || leased().find_map(|ip| ip.gateway);
-        let Some(address) = own.or_else(|| wanted.is_empty().then(gateway).flatten()) else { continue };
-        if leased().next().is_none() {
+        let leased: Vec<&Ip> = ips.iter().filter(|ip| Family::of(ip.address.addr()) == family).collect();
+        if leased.is_empty() {
             continue;
         }
-        check_address(address, &mut leased())?;
+
+        let address = if wanted.is_empty() {
+            leased.iter().find_map(|ip| ip.gateway)
+        } else {
+            wanted.iter().copied().find(|address| Family::of(*address) == family)
+        };
+        let Some(address) = address else { continue };
+        check_address(address, &leased)?;
+
         let address = Address::without_dad(IpNet::from(address));
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
-        join.endpoint.extend(leased().map(|ip| {
+        join.endpoint.extend(leased.iter().map(|ip| {
             let priority = owner.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
@@ -63,7 +68,7 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
 
 /// Checks that the host's `address` is a usable address in the container's subnet, and is not one of the container's
 /// addresses `leased`.
-fn check_address(address: IpAddr, leased: &mut dyn Iterator<Item = &Ip>) -> Result<(), Error> {
+fn check_address(address: IpAddr, leased: &[&Ip]) -> Result<(), Error> {
     let mut is_in_subnet = false;
     for ip in leased {
         if ip.address.addr() == address {

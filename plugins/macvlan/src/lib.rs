@@ -62,8 +62,10 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             }
             Uplink::Unknown => Vec::new(),
         };
-        let access = self.host_access.then(|| host_access::link(&self.host_link(), self));
-        resources.extend(access.map(SharedResource::Link));
+        if self.host_access {
+            resources.push(SharedResource::Link(host_access::link(&self.host_link(), self)));
+        }
+
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {

@@ -115,11 +115,12 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
         let end = self.end(pointer, layout.size());
         let grown = self.end(pointer, size);
-        let last = grown <= SIZE && self.used.compare_exchange(end, grown, Ordering::AcqRel, Ordering::Relaxed).is_ok();
-        if last {
+        let resized_in_place =
+            grown <= SIZE && self.used.compare_exchange(end, grown, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        if resized_in_place {
             self.highest.fetch_max(grown, Ordering::AcqRel);
         }
-        if last || size <= layout.size() {
+        if resized_in_place || size <= layout.size() {
             return pointer;
         }
         // SAFETY: the caller guarantees that `size` and this alignment are a valid layout. The old piece stays valid

@@ -43,22 +43,9 @@ impl Portmap {
         let conf = request.conf();
         if is_deleting(request.command) {
             // The rules are found by the container's id. An invalid configuration must not prevent the cleanup.
-            let masquerade = Hairpin::Off;
-            let mark = SetMark::Bit(MARK_BIT);
-            let conditions = Default::default();
-            let ingress = conf.flag("ingress").unwrap_or_default();
-            return Ok(Self {
-                backend: None,
-                copies_to_iptables: false,
-                masquerade,
-                mark,
-                conditions,
-                mappings: Vec::new(),
-                ingress,
-                may_wait: true,
-                unusable: Unusable::Ignore,
-            });
+            return Ok(Self::for_removal(&conf));
         }
+
         let list = |key| Ok::<_, Error>(conf.strings(key)?.into_iter().map(str::to_owned).collect::<Vec<_>>());
         let mut parsed = Self {
             backend: None,
@@ -81,32 +68,65 @@ impl Portmap {
             check_ingress(&conf)?;
             check_ingress_limit(request, &parsed.mappings)?;
         }
-        let requested = parsed.requested_backend(&conf)?.or_else(|| parsed.ingress.then_some(Backend::Nftables));
-        if !parsed.mappings.is_empty() || request.command == Command::Status {
-            parsed.backend = Some(requested.map_or_else(|| default_backend(context), Ok)?);
+
+        let mut requested = parsed.requested_backend(&conf)?;
+        if requested.is_none() && parsed.ingress {
+            requested = Some(Backend::Nftables);
         }
-        parsed.copies_to_iptables = (requested, parsed.backend) == (None, Some(Backend::Nftables))
+        if !parsed.mappings.is_empty() || request.command == Command::Status {
+            parsed.backend = match requested {
+                Some(backend) => Some(backend),
+                None => Some(default_backend(context)?),
+            };
+        }
+        parsed.copies_to_iptables = requested.is_none()
+            && parsed.backend == Some(Backend::Nftables)
             && is_nerdctl(request)
             && parsed.mappings.iter().any(|mapping| NERDCTL_PORTS.contains(&mapping.port.port))
             && (context.can_use)(Backend::Iptables);
         Ok(parsed)
     }
 
+    /// Returns the configuration for DEL and GC, which only need to know whether `ingress` is set.
+    fn for_removal(conf: &Node<'_>) -> Self {
+        Self {
+            backend: None,
+            copies_to_iptables: false,
+            masquerade: Hairpin::Off,
+            mark: SetMark::Bit(MARK_BIT),
+            conditions: Default::default(),
+            mappings: Vec::new(),
+            ingress: conf.flag("ingress").unwrap_or_default(),
+            may_wait: true,
+            unusable: Unusable::Ignore,
+        }
+    }
+
     /// Returns the value of `backend`, or the only backend that supports the other keys. `None` if both backends are
     /// possible.
     fn requested_backend(&self, conf: &Node<'_>) -> Result<Option<Backend>, Error> {
-        let parse = |name: &str| {
-            let unknown = || format!("unrecognized backend {name:?} (nftables or iptables)");
-            Backend::from_name(name).ok_or_else(|| conf.key_error("backend", unknown()))
-        };
-        let backend = conf.text("backend")?.map(parse).transpose()?;
-        let chain = matches!(self.mark, SetMark::Chain(_)).then_some(("externalSetMarkChain", Backend::Iptables));
-        let conditions = ["conditionsV4", "conditionsV6"].into_iter().zip(&self.conditions);
-        let conditions = conditions.filter_map(|(key, list)| Some((key, condition_syntax(list.first()?))));
-        let mut requested = backend;
-        for (key, needed) in chain.into_iter().chain(conditions) {
-            if *requested.get_or_insert(needed) != needed {
-                let requested = requested.unwrap_or(needed).name();
+        let mut requested = None;
+        if let Some(name) = conf.text("backend")? {
+            let Some(backend) = Backend::from_name(name) else {
+                return Err(conf.key_error("backend", format!("unrecognized backend {name:?} (nftables or iptables)")));
+            };
+            requested = Some(backend);
+        }
+
+        let mut backend_specific_keys = Vec::new();
+        if matches!(self.mark, SetMark::Chain(_)) {
+            backend_specific_keys.push(("externalSetMarkChain", Backend::Iptables));
+        }
+        for (key, conditions) in ["conditionsV4", "conditionsV6"].into_iter().zip(&self.conditions) {
+            if let Some(first) = conditions.first() {
+                backend_specific_keys.push((key, condition_syntax(first)));
+            }
+        }
+
+        for (key, needed) in backend_specific_keys {
+            let backend = *requested.get_or_insert(needed);
+            if backend != needed {
+                let requested = backend.name();
                 let needed = needed.name();
                 let what = format!(
                     "{requested} backend was requested but configuration contains {needed}-specific options [{key}]"
@@ -141,12 +161,13 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
 
 /// Checks that no key contradicts `ingress`.
 fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
-    const OTHERS: [&str; 5] = ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];
+    const CONFLICTING_KEYS: [&str; 5] =
+        ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];
     let is_set = |key: &str| match conf.get(key) {
         Ok(Some(value)) => !value.is_null() && !matches!(conf.flag(key), Ok(false)),
         Ok(None) | Err(_) => false,
     };
-    if let Some(key) = OTHERS.iter().find(|key| is_set(key)) {
+    if let Some(key) = CONFLICTING_KEYS.iter().find(|key| is_set(key)) {
         return Err(conf
             .key_error("ingress", format!("cannot be used together with {key}"))
             .with_details("the other hosts do not know this key, and containers see the client's address"));

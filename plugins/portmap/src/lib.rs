@@ -62,6 +62,7 @@ If another container has a port already, this one gets it when that container is
             self.unusable.report(Error::config(msg).with_details(advice))?;
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
+
         let ports = mappings::select(&self.mappings, &targets, self.unusable)?;
         let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
 
@@ -85,9 +86,13 @@ If another container has a port already, this one gets it when that container is
                 may_wait: self.may_wait,
             };
             network.extend(route_localnet(&publication));
-            let copy =
-                self.copies_to_iptables.then(|| Publication { backend: Backend::Iptables, ..publication.clone() });
-            endpoint.extend([publication].into_iter().chain(copy).map(|one| Resource::Firewall(Intent::Publish(one))));
+            if self.copies_to_iptables {
+                let copy = Publication { backend: Backend::Iptables, ..publication.clone() };
+                endpoint.push(Resource::Firewall(Intent::Publish(publication)));
+                endpoint.push(Resource::Firewall(Intent::Publish(copy)));
+            } else {
+                endpoint.push(Resource::Firewall(Intent::Publish(publication)));
+            }
         }
 
         if self.ingress {
@@ -97,8 +102,11 @@ If another container has a port already, this one gets it when that container is
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
-        let in_sandbox = if self.ingress { vec![Cleanup::IngressTarget, Cleanup::SourceRouting] } else { Vec::new() };
-        std::iter::once(Cleanup::Firewall(PluginRules::Portmap)).chain(in_sandbox).collect()
+        let mut cleanups = vec![Cleanup::Firewall(PluginRules::Portmap)];
+        if self.ingress {
+            cleanups.extend([Cleanup::IngressTarget, Cleanup::SourceRouting]);
+        }
+        cleanups
     }
 
     fn needs(&self) -> Vec<Need> {

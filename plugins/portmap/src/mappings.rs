@@ -56,10 +56,12 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     let mut mappings: Vec<Mapping> = Vec::new();
     let mut by_host_port: HashMap<_, Vec<PublishedPort>> = HashMap::new();
     for (index, node) in runtime.list("portMappings")?.into_iter().enumerate() {
-        let port = parse_mapping(&node, default.filter(|_| has_no_address(request, &node)))?;
+        let default_host = if default.is_some() && has_no_address(request, &node) { default } else { None };
+        let port = parse_mapping(&node, default_host)?;
         if Unusable::of(request)? == Unusable::Refuse {
             host_address(&node, "hostIP")?;
         }
+
         // Mappings for 0.0.0.0 and for :: have the same key in this map but do not conflict, so also compare their
         // address families.
         let same_host_port = by_host_port.entry((port.protocol, port.port, port.address())).or_default();
@@ -151,9 +153,9 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
     for Mapping { index, port } in of_other_family {
         // Skip a wildcard mapping of a family that the container lacks if another mapping already publishes the port:
         // `[::]:80` next to `192.0.2.1:80`, for a container without IPv6.
-        let has_other = ports.iter().any(|other| (other.protocol, other.port) == (port.protocol, port.port));
+        let is_published = ports.iter().any(|other| (other.protocol, other.port) == (port.protocol, port.port));
         match port.host {
-            Some(host) if host.is_unspecified() && has_other => {}
+            Some(host) if host.is_unspecified() && is_published => {}
             Some(host) if host != Ipv4Addr::UNSPECIFIED => {
                 let (wrong, right) = if host.is_ipv6() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
                 let error = Error::config(format!(
@@ -162,7 +164,8 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
                 ))
                 .with_details(format!("use an {right} address of the host, or give the network an {wrong} subnet"));
                 // For `::`, warn instead of failing, because earlier releases accepted it.
-                if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable }.report(error)?;
+                let handling = if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable };
+                handling.report(error)?;
             }
             _ => ports.push(PublishedPort { host: None, ..port.clone() }),
         }

@@ -99,8 +99,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
             let key = format!("net/ipv6/conf/{port}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
-        endpoint.extend(in_sandbox(&owner.ifname, &result));
-        endpoint.extend(result.ips.iter().flat_map(|ip| on_host(&port, ip)));
+        endpoint.extend(sandbox_resources(&owner.ifname, &result));
+        endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&port, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {
                 let device = HOST_LINKS.into();
@@ -118,7 +118,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 
 /// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet
 /// is routed through the gateway.
-fn in_sandbox(link: &str, lease: &AddResult) -> Vec<Resource> {
+fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
     for mut resource in link_resources(link, lease, Dad::Disabled) {
         match &mut resource {
@@ -156,11 +156,15 @@ fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
 }
 
 /// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.
-fn on_host(link: &str, ip: &Ip) -> Vec<Resource> {
+fn host_resources(link: &str, ip: &Ip) -> Vec<Resource> {
     let netns = Netns::Host;
-    let link = || link.to_owned();
-    let address = ip.gateway.map(|gateway| Address::without_dad(IpNet::from(gateway)));
+    let mut resources = Vec::new();
+    if let Some(gateway) = ip.gateway {
+        let address = Address::without_dad(IpNet::from(gateway));
+        resources.push(Resource::Address { netns, link: link.to_owned(), address });
+    }
+
     let route = Route { scope: Some(SCOPE_HOST), ..Route::new(IpNet::from(ip.address.addr()), None) };
-    let address = address.map(|address| Resource::Address { netns, link: link(), address });
-    address.into_iter().chain([Resource::Route { netns, link: link(), route }]).collect()
+    resources.push(Resource::Route { netns, link: link.to_owned(), route });
+    resources
 }

@@ -33,6 +33,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
         // DEL and GC need only the saved values. An invalid configuration must not prevent the cleanup.
         return Ok(Tuner { directory, ..Tuner::default() });
     }
+
     let args = request.args_cni()?;
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
     let entries = sysctl_entries(&sources)?;
@@ -40,6 +41,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     if sets_sysctls && let Some(list) = allowlist::read()? {
         allowlist::check(&list, entries.iter().map(|entry| entry.key))?;
     }
+
     let sysctls = parse_sysctls(&entries, &request.ifname)?;
     let unreachable = conf.list("unreachable")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
     Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, directory })
@@ -53,6 +55,13 @@ struct SysctlEntry<'a> {
     value: Node<'a>,
 }
 
+/// A [`SysctlEntry`] whose key has been converted to a path below `/proc/sys`.
+struct ParsedSysctl {
+    source: usize,
+    path: String,
+    value: String,
+}
+
 /// Returns the sysctls of all sources. Later ones override earlier ones.
 fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Error> {
     let mut all = Vec::new();
@@ -60,10 +69,10 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
         let Some(map) = node.object("sysctl")? else { continue };
         let entries = map.entries()?;
         let Json::Object(members) = map.value() else { continue };
-        let is_repeated =
-            |(at, (key, _)): &(usize, &(String, Json))| members[..*at].iter().any(|(other, _)| other == key);
-        if let Some((_, (key, _))) = members.iter().enumerate().find(is_repeated) {
-            return Err(map.key_error(key, "duplicated sysctl keys are not allowed"));
+        for (position, (key, _)) in members.iter().enumerate() {
+            if members[..position].iter().any(|(earlier, _)| earlier == key) {
+                return Err(map.key_error(key, "duplicated sysctl keys are not allowed"));
+            }
         }
         all.extend(entries.into_iter().map(|(key, value)| SysctlEntry { source, key, value }));
     }
@@ -74,34 +83,34 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
 ///
 /// One source must not contain the same sysctl in two spellings, since it is unclear which value is meant.
 fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(String, String)>, Error> {
-    let mut list: Vec<(usize, String, String)> = Vec::with_capacity(entries.len());
+    let mut list: Vec<ParsedSysctl> = Vec::with_capacity(entries.len());
     for SysctlEntry { source, key, value } in entries {
         let path = sysctl::path(key, ifname).ok_or_else(|| {
             Error::config(format!("{}: invalid net sysctl key: {key:?}", value.path()))
                 .with_details("only sysctls below net can be set, e.g. net.ipv4.conf.IFNAME.rp_filter")
         })?;
         let text = value.as_str()?.to_owned();
-        match list.iter_mut().find(|(_, known, _)| *known == path) {
-            Some((previous, ..)) if previous == source => {
+        match list.iter_mut().find(|sysctl| sysctl.path == path) {
+            Some(earlier) if earlier.source == *source => {
                 let what = format!("{}: duplicated sysctl keys are not allowed", value.path());
                 return Err(Error::config(what).with_details(format!("another key also sets {path}")));
             }
-            Some(known) => *known = (*source, path, text),
-            None => list.push((*source, path, text)),
+            Some(earlier) => *earlier = ParsedSysctl { source: *source, path, value: text },
+            None => list.push(ParsedSysctl { source: *source, path, value: text }),
         }
     }
-    Ok(list.into_iter().map(|(_, path, value)| (path, value)).collect())
+    Ok(list.into_iter().map(|sysctl| (sysctl.path, sysctl.value)).collect())
 }
 
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {
-    let mut found = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
+    let mut attributes = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
     for node in sources {
         if node.get("mtu")?.is_some() {
-            found.mtu = mtu(node)?;
+            attributes.mtu = mtu(node)?;
         }
-        found.promisc = node.optional_flag("promisc")?.or(found.promisc);
-        found.allmulti = node.optional_flag("allmulti")?.or(found.allmulti);
-        found.txqlen = node.number("txQLen", 0..=u32::MAX)?.or(found.txqlen);
+        attributes.promisc = node.optional_flag("promisc")?.or(attributes.promisc);
+        attributes.allmulti = node.optional_flag("allmulti")?.or(attributes.allmulti);
+        attributes.txqlen = node.number("txQLen", 0..=u32::MAX)?.or(attributes.txqlen);
     }
-    Ok(found)
+    Ok(attributes)
 }

@@ -86,7 +86,8 @@ fn the_result_is_prev_result() {
     }
 }
 
-/// It succeeds if another container of the network already has the shared rules. The isolation flag is not shared.
+/// CHECK before ADD succeeds only if another container of the network already has the shared rules. The bridge port's
+/// isolation flag is not shared.
 #[test]
 fn check_before_add_fails_and_changes_nothing() {
     for (name, mut host) in test_hosts::<FirewallSetup>() {
