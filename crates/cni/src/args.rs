@@ -107,7 +107,7 @@ mod tests {
 
     /// The expected texts were printed by Debian's host-local 1.1.1.
     #[test]
-    fn errors_are_those_of_the_reference() {
+    fn errors_match_the_reference() {
         for (text, expected) in [
             ("A", r#"ARGS: invalid pair "A""#),
             ("A=B=C", r#"ARGS: invalid pair "A=B=C""#),

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_bits_of_the_address_select_the_part() {
+    fn the_last_bits_of_the_address_select_the_host_subnet() {
         for (subnet, prefix, host, part) in [
             ("10.94.0.0/16", 24, "192.0.2.7", "10.94.7.0/24"),
             ("10.94.0.0/16", 20, "192.0.2.23", "10.94.112.0/20"),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_parts_follow_in_a_circle() {
+    fn the_other_host_subnets_wrap_around() {
         let others = |subnet: &str, first: &str| -> Vec<String> {
             let others = other_parts(subnet.parse().unwrap(), first.parse().unwrap());
             others.take(4).map(|part| part.to_string()).collect()

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_and_comments_are_those_of_the_reference_plugins() {
+    fn chains_and_comments_match_the_reference_plugins() {
         let owner = Owner::new("web", "c0ffee", "eth0");
         assert_eq!(owner.masquerade_chain(), "CNI-6fa081a84f4feb16e3c81d3f");
         assert_eq!(owner.tag().to_string(), "cbead8fe640f4d4a-a9bcd915bbe82469");

@@ -285,7 +285,7 @@ mod tests {
 
     /// The expected numbers are what Debian's `bandwidth` plugin sends to the kernel.
     #[test]
-    fn buckets_are_those_of_the_reference_plugin() {
+    fn buckets_match_the_reference_plugin() {
         for (rate, burst, limit, buffer) in [
             (1_250_000, 125_000, 156_250, 1_562_500),
             (3_750_000, 750_000, 843_750, 3_125_000),

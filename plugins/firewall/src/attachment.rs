@@ -6,7 +6,7 @@ use model::{Host, Ingress, Owner, host_device, is_attached_by_us};
 
 /// How the previous plugins have attached the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Attachment {
+pub(crate) struct AttachedContainer {
     pub(crate) addresses: Vec<IpNet>,
     /// The host interface that leads to the container, for example the bridge.
     pub(crate) device: Option<String>,
@@ -17,7 +17,7 @@ pub(crate) struct Attachment {
     pub(crate) shared: bool,
 }
 
-impl Attachment {
+impl AttachedContainer {
     /// Parses `result`, which is `prevResult`. An ingress policy requires an interface on the host.
     pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
         for (position, ip) in result.ips.iter().enumerate() {

@@ -13,7 +13,7 @@ use model::{
     Adjustment, Chained, Cleanup, Context, Forwarding, Host, Ingress, Intent, Need, Owner, PluginRules, Resource,
 };
 
-use attachment::Attachment;
+use attachment::AttachedContainer;
 pub use conf::Firewall;
 
 impl Chained for Firewall {
@@ -40,7 +40,7 @@ Keys:
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
-        let attachment = Attachment::parse(&previous, owner, self.ingress, host)?;
+        let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
         if attachment.shared && self.ingress == Ingress::Isolated {
             // Firewall rules do not see packets between two ports of a bridge, unless `bridge-nf-call-iptables` is 1.

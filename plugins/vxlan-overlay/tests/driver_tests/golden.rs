@@ -58,7 +58,7 @@ fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_
 
 /// The plugin reads the responses by hand. No field has its default value here, so a misspelt one is noticed.
 #[test]
-fn request_and_responses_are_those_of_agent_protocol() {
+fn request_and_responses_match_agent_protocol() {
     let mac = Mac::of_gateway(7);
     let host_subnets = HostSubnets {
         subnets: ["10.94.7.0/24".parse().unwrap()].into(),
@@ -106,13 +106,13 @@ fn request_and_responses_are_those_of_agent_protocol() {
 }
 
 #[test]
-fn the_request_has_the_keys_of_a10c115d() {
-    assert_request_is_written_as_read(include_str!("check-a10c115d.json"));
+fn the_request_has_the_keys_of_0_2_0() {
+    assert_request_is_written_as_read(include_str!("check-0.2.0.json"));
 }
 
 #[test]
-fn the_request_has_the_keys_of_6aecbf49() {
-    assert_request_is_written_as_read(include_str!("check-6aecbf49.json"));
+fn the_request_has_the_keys_of_0_3_0() {
+    assert_request_is_written_as_read(include_str!("check-0.3.0.json"));
 }
 
 #[track_caller]
