@@ -158,12 +158,15 @@ pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> 
     if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
         return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
     }
-    parse_tunnel_address(&read_state_file(context, &format!("{vni}.json"))?.1)
+    let (_, content) = read_state_file(context, &format!("{vni}.json"))?;
+    parse_tunnel_address(&content)
 }
 
 /// Returns the tunnel address in the agent's file of a network.
 fn parse_tunnel_address(saved: &str) -> Option<IpAddr> {
-    Node::root(&Json::parse(saved.as_bytes()).ok()?).object("tunnel").ok()??.ip("address").ok()?
+    let json = Json::parse(saved.as_bytes()).ok()?;
+    let tunnel = Node::root(&json).object("tunnel").ok().flatten()?;
+    tunnel.ip("address").ok().flatten()
 }
 
 /// Sends a request to the agent, and returns the line of its response.
@@ -184,8 +187,9 @@ fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let is_valid = saved.number("expires", 0..=u64::MAX)? > Some(now);
-    Ok(parse_host_subnets(&saved)?.filter(|_| is_valid))
+    let is_valid = saved.number("expires", 0..=u64::MAX)?.is_some_and(|expires| expires > now);
+    let host_subnets = parse_host_subnets(&saved)?;
+    Ok(if is_valid { host_subnets } else { None })
 }
 
 /// Parses the host subnets in a response of the agent, or in the file that it has saved.

@@ -18,6 +18,7 @@ use bridge::Bridge;
 use cni::json::Json;
 use cni::{AddResult, Error, Request};
 pub use conf::Overlay;
+use model::interface::has_family;
 use model::{
     Backend, BridgeEntries, Context, ControlPlane, Driver, Endpoint, Family, FdbEntry, Intent, Join, LinkKind,
     LinkLifetime, LinkSpec, Mac, Need, Network, Owner, PortFlags, Resource, SharedResource, Vxlan, VxlanSenders,
@@ -176,20 +177,28 @@ the VXLAN device are deleted with the last container.";
         }
 
         if self.ingress {
-            let families = Family::BOTH
-                .into_iter()
-                .filter(|family| join.result.ips.iter().any(|ip| Family::of(ip.address.addr()) == *family));
-            let intents = families.map(|family| Intent::Ingress { device: self.bridge.device().to_owned(), family });
-            join.endpoint.extend(intents.map(Resource::Firewall).collect::<Vec<_>>());
+            for family in Family::BOTH {
+                if has_family(&join.result.ips, family) {
+                    let device = self.bridge.device().to_owned();
+                    join.endpoint.push(Resource::Firewall(Intent::Ingress { device, family }));
+                }
+            }
         }
         Ok(join)
     }
 
     fn needs(&self) -> Vec<Need> {
-        let parent = self.underlay.clone().map(Need::Parent);
-        let overlay = [Need::NotDown(self.device()), Need::Firewall(Backend::Nftables)];
-        let services = self.pod_network.then_some(Need::BridgeNetfilter);
-        parent.into_iter().chain(overlay).chain(self.bridge.needs()).chain(services).collect()
+        let mut needs = Vec::new();
+        if let Some(underlay) = &self.underlay {
+            needs.push(Need::Parent(underlay.clone()));
+        }
+        needs.push(Need::NotDown(self.device()));
+        needs.push(Need::Firewall(Backend::Nftables));
+        needs.extend(self.bridge.needs());
+        if self.pod_network {
+            needs.push(Need::BridgeNetfilter);
+        }
+        needs
     }
 }
 

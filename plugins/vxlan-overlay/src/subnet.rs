@@ -101,43 +101,52 @@ impl Division<'_> {
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
-            let own_gateway = start.filter(|_| self.by_default && self.is_gateway);
+            let host_gateway = if self.by_default && self.is_gateway { start } else { None };
             if self.by_default {
                 // Record the range, so that the agent can detect another host with the same range, as after `cnm
                 // network create --ip-range` on both.
                 let first = start.unwrap_or(subnet.network());
                 let last = end.unwrap_or(subnet.broadcast());
-                match subnet_with_addresses(first, last).filter(|_| self.pod_network) {
-                    Some(pod_cidr) => subnets.host.push(pod_cidr),
-                    None => subnets.host.extend(subnets_of_range(first, last)),
+                if self.pod_network
+                    && let Some(pod_cidr) = subnet_with_addresses(first, last)
+                {
+                    subnets.host.push(pod_cidr);
+                } else {
+                    subnets.host.extend(subnets_of_range(first, last));
                 }
             }
-            return Ok(vec![range_conf(subnet, start, end, gateway.or(own_gateway))]);
+            return Ok(vec![range_conf(subnet, start, end, gateway.or(host_gateway))]);
         }
 
         let subnet = subnet.trunc();
         let prefix = check_host_prefix(range, subnet, prefix)?;
         subnets.divided.push((subnet, prefix));
-        let claimed = self
-            .claimed
-            .into_iter()
-            .flat_map(|claimed| &claimed.subnets)
-            .copied()
-            .filter(|host_subnet| subnet.contains(host_subnet));
-        let mut host_subnets: Vec<IpNet> = claimed.collect();
+        let mut host_subnets = self.claimed.map(|claimed| claimed.subnets.clone()).unwrap_or_default();
+        host_subnets.retain(|host_subnet| subnet.contains(host_subnet));
         if host_subnets.is_empty() {
             host_subnets.push(self.select_host_subnet(subnet, prefix)?);
         }
 
-        let own_gateway =
-            self.claimed.and_then(|claimed| claimed.gateways.iter().copied().find(|address| subnet.contains(address)));
-        let own_gateway = own_gateway.or_else(|| first_address(host_subnets[0])).filter(|_| self.is_gateway);
+        let gateway = gateway.or(self.host_gateway(subnet, host_subnets[0]));
         let used = self.claimed.map_or(&[][..], |claimed| &claimed.used);
-        let ranges = host_subnets.iter().flat_map(|host_subnet| free_ranges(*host_subnet, used));
-        let ranges = ranges.map(|(first, last)| range_conf(subnet, Some(first), Some(last), gateway.or(own_gateway)));
-        let ranges = ranges.collect();
+        let mut ranges = Vec::new();
+        for host_subnet in &host_subnets {
+            for (first, last) in free_ranges(*host_subnet, used) {
+                ranges.push(range_conf(subnet, Some(first), Some(last), gateway));
+            }
+        }
         subnets.host.extend(host_subnets);
         Ok(ranges)
+    }
+
+    /// Returns this host's gateway address in `subnet`: the address that the agent has claimed, or else the first
+    /// address of `host_subnet`. Returns `None` if the host is not a gateway.
+    fn host_gateway(&self, subnet: IpNet, host_subnet: IpNet) -> Option<IpAddr> {
+        if !self.is_gateway {
+            return None;
+        }
+        let claimed = self.claimed.map_or(&[][..], |claimed| &claimed.gateways);
+        claimed.iter().copied().find(|address| subnet.contains(address)).or_else(|| first_address(host_subnet))
     }
 
     /// Returns the host subnet that the tunnel address selects.
@@ -199,7 +208,8 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();
 
-    let (Some(mut first), last) = (first_address(host_subnet), last_address(host_subnet)) else { return Vec::new() };
+    let Some(mut first) = first_address(host_subnet) else { return Vec::new() };
+    let last = last_address(host_subnet);
     let mut ranges = Vec::new();
     for address in used.into_iter().filter(|address| *address <= last) {
         if first < address {

@@ -8,7 +8,9 @@ use agent_protocol::LocalSource;
 use cni::json::Node;
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
-use model::{ENCRYPTED_UNDERLAY, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup};
+use model::{
+    ENCRYPTED_UNDERLAY, Family, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup,
+};
 
 use crate::peers::{Peers, is_set};
 
@@ -68,10 +70,11 @@ impl UnderlayConf {
 
     /// Checks that no other key says by which interface, or to which hosts, the packets are sent.
     fn parse_encrypted(conf: &Node<'_>) -> Result<Self, Error> {
-        let conflict =
+        let mut conflict =
             ["underlay", "local", "peers", "group", "fdb", "neighbours"].into_iter().find(|key| is_set(conf, key));
-        let conflict = conflict
-            .or_else(|| conf.text("controlPlane").is_ok_and(|name| name == Some("evpn")).then_some("controlPlane"));
+        if conflict.is_none() && matches!(conf.text("controlPlane"), Ok(Some("evpn"))) {
+            conflict = Some("controlPlane");
+        }
         match conflict {
             Some(key) => Err(conf
                 .key_error("encrypted", format!("cannot be used together with {key}"))
@@ -107,28 +110,9 @@ impl UnderlayConf {
         preferred: Option<IpAddr>,
     ) -> Result<Underlay, Error> {
         let command = request.command;
-        let family = if self.encrypted { Some(false) } else { peers.hosts().first().map(IpAddr::is_ipv4) };
-
-        let device = match &self.device {
-            Some(_) if self.encrypted => Some(find_encrypted_underlay(command, host)?),
-            Some(name) => Some(
-                host.link(&LinkName::Name(name.clone()))
-                    .map_err(kernel_error)?
-                    .ok_or_else(|| not_found(command, &format!("underlay: this host has no device {name}")))?,
-            ),
-            None => None,
-        };
+        let device = self.find_device(command, host)?;
         let named_device = device.as_ref().map(|device| device.name.clone());
-        let mut usable = None;
-        if let Some(address) = preferred.filter(|_| self.local.is_none()) {
-            let holder = device_with_address(host, address)?;
-            usable = holder.filter(|holder| device.as_ref().is_none_or(|named| named.index == holder.index));
-        }
-        let (local, local_device) = match preferred.zip(usable) {
-            Some(preferred) => preferred,
-            None if self.is_default() => default_address(command, host, peers)?,
-            None => self.local_address(command, host, device.as_ref(), family)?,
-        };
+        let (local, local_device) = self.choose_address(command, host, device.as_ref(), peers, preferred)?;
 
         if let Some(peer) = peers.hosts().iter().find(|peer| peer.is_ipv4() != local.is_ipv4()) {
             let text = format!("peers: {peer} and the local address {local} have different address families");
@@ -154,8 +138,11 @@ impl UnderlayConf {
             None if path_mtu.is_none() => uplinks(host)?,
             None => Vec::new(),
         };
-        let limits = interfaces.iter().filter(|_| bound.is_some() || path_mtu.is_none()).map(|link| link.mtu);
-        let mtu = path_mtu.into_iter().chain(limits).min();
+        let mtu = if bound.is_some() || path_mtu.is_none() {
+            interfaces.iter().map(|link| link.mtu).chain(path_mtu).min()
+        } else {
+            path_mtu
+        };
 
         let vpn_subnets = match bound.as_ref().or(local_device.as_ref()).filter(|device| is_vpn(device)) {
             Some(device) => vpn_subnets(command, host, device, local)?,
@@ -167,6 +154,43 @@ impl UnderlayConf {
         Ok(Underlay { local, named_device, local_device, interfaces, device, mtu, vpn_subnets })
     }
 
+    /// Looks up the interface that the configuration selects by `underlay` or `encrypted`, if any.
+    fn find_device(&self, command: Command, host: &dyn Host) -> Result<Option<Link>, Error> {
+        let Some(name) = &self.device else { return Ok(None) };
+        if self.encrypted {
+            return find_encrypted_underlay(command, host).map(Some);
+        }
+        match host.link(&LinkName::Name(name.clone())).map_err(kernel_error)? {
+            Some(link) => Ok(Some(link)),
+            None => Err(not_found(command, &format!("underlay: this host has no device {name}"))),
+        }
+    }
+
+    /// Chooses the tunnel address, and returns it with the interface that has it. `device` is the interface that the
+    /// configuration selects.
+    fn choose_address(
+        &self,
+        command: Command,
+        host: &dyn Host,
+        device: Option<&Link>,
+        peers: &Peers,
+        preferred: Option<IpAddr>,
+    ) -> Result<(IpAddr, Link), Error> {
+        if self.local.is_none()
+            && let Some(address) = preferred
+            && let Some(holder) = device_with_address(host, address)?
+            && device.is_none_or(|named| named.index == holder.index)
+        {
+            return Ok((address, holder));
+        }
+        if self.is_default() {
+            return default_address(command, host, peers);
+        }
+
+        let family = if self.encrypted { Some(Family::V6) } else { peers.hosts().first().copied().map(Family::of) };
+        self.local_address(command, host, device, family)
+    }
+
     /// Returns the local address, and the interface that has it. `family` is the address family of the peers, if there
     /// are any.
     fn local_address(
@@ -174,7 +198,7 @@ impl UnderlayConf {
         command: Command,
         host: &dyn Host,
         device: Option<&Link>,
-        v4: Option<bool>,
+        family: Option<Family>,
     ) -> Result<(IpAddr, Link), Error> {
         if let Some(local) = self.local {
             return match device_with_address(host, local)? {
@@ -183,10 +207,14 @@ impl UnderlayConf {
             };
         }
         let device = device.cloned().unwrap_or_default();
-        match first_address(host, &device, v4)? {
+        match first_address(host, &device, family)? {
             Some(local) => Ok((local, device)),
             None => {
-                let family = v4.map_or("IP", |v4| if v4 { "IPv4" } else { "IPv6" });
+                let family = match family {
+                    Some(Family::V4) => "IPv4",
+                    Some(Family::V6) => "IPv6",
+                    None => "IP",
+                };
                 Err(not_found(command, &format!("underlay: {} has no {family} address", device.name)))
             }
         }
@@ -257,9 +285,9 @@ fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>,
 
 /// Returns the first address of an interface. If `family` is `None`, IPv4 is preferred, so that all hosts choose the
 /// same address family.
-fn first_address(host: &dyn Host, device: &Link, v4: Option<bool>) -> Result<Option<IpAddr>, Error> {
+fn first_address(host: &dyn Host, device: &Link, family: Option<Family>) -> Result<Option<IpAddr>, Error> {
     let mut addresses = host.addresses(device.index).map_err(kernel_error)?;
-    addresses.retain(|net| !net.addr().is_loopback() && v4.is_none_or(|v4| net.addr().is_ipv4() == v4));
+    addresses.retain(|net| !net.addr().is_loopback() && family.is_none_or(|family| Family::of(net.addr()) == family));
     addresses.sort_by_key(|net| net.addr().is_ipv6());
     Ok(addresses.first().map(|net| net.addr()))
 }
