@@ -8,7 +8,7 @@ use cni::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 
-use crate::agent::{Check, tunnel_address};
+use crate::agent::{Check, Response, tunnel_address};
 use crate::peers::Peers;
 use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
@@ -16,6 +16,8 @@ use crate::underlay::{Underlay, UnderlayConf, kernel_error};
 
 /// The UDP port that IANA has assigned to VXLAN.
 const DEFAULT_PORT: u16 = 4789;
+/// The largest VXLAN network identifier: it has 24 bits.
+const MAX_VNI: u32 = 0x00ff_ffff;
 /// The smallest MTU that the kernel accepts (`ETH_MIN_MTU`), in bytes.
 const MIN_MTU: u32 = 68;
 
@@ -53,7 +55,7 @@ pub struct Overlay {
 }
 
 /// Checks that the rest of the configuration allows `ingress`.
-fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Option<&Subnets>) -> Result<(), Error> {
+fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Option<&Subnets>) -> Result<(), Error> {
     // `subnets` is `None` with an IPAM plugin other than host-local, which may divide the subnet itself.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
@@ -62,7 +64,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Opti
         Some(("icc: false", "the hosts reach the containers of others through the network"))
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
         Some(("peers, group, fdb or another control plane", "overlay-agent tells the hosts which ports there are"))
-    } else if !is_gateway {
+    } else if !bridge.is_gateway() {
         Some(("a network without isGateway", "the hosts need addresses in the network"))
     } else if !is_divided {
         Some(("rangeStart and rangeEnd", "each host needs a part of the subnet (ipam.hostPrefix)"))
@@ -79,52 +81,28 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, is_gateway: bool, subnets: Opti
 }
 
 impl Overlay {
+    /// Parses the configuration, and completes it with this host's underlay and host subnets.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let vni = conf.number("vni", 1..=0x00ff_ffff_u32)?;
-        let vni =
-            vni.ok_or_else(|| conf.missing("vni", "expected the VXLAN network identifier, the same on all hosts"))?;
-        let mut bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
-        // COMPAT(0.1.0-beta): hairpin mode is the default only for ADD. CHECK must not require it, because containers
-        // that 0.1.0-alpha or 0.1.0-beta attached may lack it.
-        if request.command == Command::Add && conf.optional_flag("hairpinMode")?.is_none() {
-            bridge = bridge.with_hairpin();
-        }
+        let vni = parse_vni(&conf)?;
+        let bridge = parse_bridge(request, context, vni)?;
         if is_deleting(request.command) {
             return Ok(Self::for_removal(request, vni, bridge));
         }
 
-        let port = conf.number("port", 1..=u16::MAX)?.unwrap_or(DEFAULT_PORT);
-        for key in ["vlan", "vlanTrunk", "promiscMode"] {
-            if conf.get(key)?.is_some_and(|node| !node.is_null()) {
-                return Err(Error {
-                    code: Code::UnsupportedField,
-                    ..conf.key_error(key, "is for bridge networks only")
-                }
-                .with_details("an overlay has no VLANs; use another vni instead"));
-            }
-        }
-
-        let underlay_conf = UnderlayConf::parse(&conf)?;
-        let mut peers = Peers::parse(request)?;
-        let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent) && !underlay_conf.encrypted;
-        let preferred = if has_agent { preferred_address(context, vni, &underlay_conf)? } else { None };
-        let underlay = underlay_conf.resolve(request, context.host, &mut peers, preferred)?;
-        let local_source = underlay_conf.local_source(&underlay);
-        let mtu = choose_mtu(request, bridge.mtu(), &underlay)?;
-        let other_hosts = if peers.control_plane().is_some() { OtherHosts::ControlPlane } else { OtherHosts::Learn };
-        let bridge = bridge.with_mtu(Some(mtu)).with_other_hosts(other_hosts);
-        let Underlay { local, named_device, device, local_device, interfaces, vpn_subnets, .. } = underlay;
-        let vxlan = Vxlan { vni, port, local, group: peers.group(), underlay: device, learning: peers.learns() };
+        let tunnel = Tunnel::resolve(request, context, vni, bridge.mtu())?;
         if request.command == Command::Status {
-            check_port(request, context, &vxlan)?;
+            check_port(request, context, &tunnel.vxlan)?;
         }
+        let has_control_plane = tunnel.peers.control_plane().is_some();
+        let other_hosts = if has_control_plane { OtherHosts::ControlPlane } else { OtherHosts::Learn };
+        let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
 
         let pod_network = conf.flag("podNetwork")?;
         let division = Division {
-            local,
-            peers: &peers.hosts(),
-            by_default: peers.control_plane().is_some(),
+            local: tunnel.vxlan.local,
+            peers: &tunnel.peers.hosts(),
+            by_default: has_control_plane,
             is_gateway: bridge.is_gateway(),
             pod_network,
             claimed: None,
@@ -132,54 +110,33 @@ impl Overlay {
         let mut subnets = division.apply(request)?;
         let ingress = conf.flag("ingress")?;
         if ingress {
-            check_ingress(&conf, &peers, bridge.is_gateway(), subnets.as_ref())?;
+            check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
         }
 
-        let mut claimed_gateway_mac = None;
-        let sender_devices = match peers.control_plane() {
-            Some(ControlPlane::OverlayAgent) => {
-                let encrypted = underlay_conf.encrypted;
-                let check = Check {
-                    vxlan: &vxlan,
-                    local_source,
-                    mtu,
-                    encrypted,
-                    ingress,
-                    internal: conf.flag("internal")?,
-                    pod_network,
-                    subnets: subnets.as_ref(),
-                };
-                let response = check.ask(request, context)?;
-                if let Some(claimed) = &response.host_subnets {
-                    subnets = Division { claimed: Some(claimed), ..division }.apply(request)?;
-                    claimed_gateway_mac = claimed.gateway_mac;
-                }
-                // The firewall compares the interface, which is faster than the look-up of the route to the sender.
-                if encrypted || response.has_previous_layout { interfaces } else { Vec::new() }
-            }
-            Some(ControlPlane::Evpn) if interfaces.is_empty() => {
-                let what = "expected the interface by which packets of the other hosts arrive";
-                return Err(conf.missing("underlay", what));
-            }
-            Some(ControlPlane::Evpn) => interfaces,
-            None => Vec::new(),
-        };
+        // Host subnets that the agent has claimed replace the host subnets that the tunnel address selects.
+        let response = tunnel.ask_agent(request, context, subnets.as_ref())?;
+        let claimed = response.as_ref().and_then(|response| response.host_subnets.as_ref());
+        if claimed.is_some() {
+            subnets = Division { claimed, ..division }.apply(request)?;
+        }
 
+        let sender_devices = tunnel.sender_devices(&conf, response.as_ref())?;
+        let Underlay { named_device, local_device, vpn_subnets, .. } = tunnel.underlay;
         Ok(Self {
             bridge,
-            vxlan,
-            peers,
+            vxlan: tunnel.vxlan,
+            peers: tunnel.peers,
             underlay: named_device,
             local_device,
             sender_devices,
             last_resorts: vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet)).collect(),
             container_name: container_name(request)?,
             subnets,
-            claimed_gateway_mac,
+            claimed_gateway_mac: claimed.and_then(|claimed| claimed.gateway_mac),
             ingress,
             pod_network,
-            ipv4_only: request.runtime_config()?.map_or(Ok(false), |node| node.flag("ipv4Only"))?,
-            skip_ip_forward: request.runtime_config()?.map_or(Ok(false), |node| node.flag("skipIpForward"))?,
+            ipv4_only: runtime_flag(request, "ipv4Only")?,
+            skip_ip_forward: runtime_flag(request, "skipIpForward")?,
         })
     }
 
@@ -232,6 +189,117 @@ impl Overlay {
         let [_, high, middle, low] = self.vxlan.vni.to_be_bytes();
         Mac([0x02, b'v', b'x', high, middle, low])
     }
+}
+
+/// The VXLAN tunnel of an overlay on this host: its device, its underlay and the hosts that it leads to.
+struct Tunnel {
+    vxlan: Vxlan,
+    peers: Peers,
+    underlay_conf: UnderlayConf,
+    underlay: Underlay,
+    /// The MTU inside the overlay, in bytes.
+    mtu: u32,
+}
+
+impl Tunnel {
+    /// Parses the keys that describe the tunnel, and looks up the underlay on this host.
+    fn resolve(request: &Request, context: &Context<'_>, vni: u32, requested_mtu: Option<u32>) -> Result<Self, Error> {
+        let conf = request.conf();
+        let port = conf.number("port", 1..=u16::MAX)?.unwrap_or(DEFAULT_PORT);
+        refuse_bridge_only_keys(&conf)?;
+        let underlay_conf = UnderlayConf::parse(&conf)?;
+        let mut peers = Peers::parse(request)?;
+
+        let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent);
+        let preferred =
+            if has_agent && !underlay_conf.encrypted { preferred_address(context, vni, &underlay_conf)? } else { None };
+        let underlay = underlay_conf.resolve(request, context.host, &mut peers, preferred)?;
+        let mtu = choose_mtu(request, requested_mtu, &underlay)?;
+
+        let vxlan = Vxlan {
+            vni,
+            port,
+            local: underlay.local,
+            group: peers.group(),
+            underlay: underlay.device,
+            learning: peers.learns(),
+        };
+        Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
+    }
+
+    /// Asks `overlay-agent` to check the network and to name this host's host subnets. Returns `None` if the network
+    /// does not use the agent.
+    fn ask_agent(
+        &self,
+        request: &Request,
+        context: &Context<'_>,
+        subnets: Option<&Subnets>,
+    ) -> Result<Option<Response>, Error> {
+        if self.peers.control_plane() != Some(ControlPlane::OverlayAgent) {
+            return Ok(None);
+        }
+
+        let conf = request.conf();
+        let check = Check {
+            vxlan: &self.vxlan,
+            local_source: self.underlay_conf.local_source(&self.underlay),
+            mtu: self.mtu,
+            encrypted: self.underlay_conf.encrypted,
+            ingress: conf.flag("ingress")?,
+            internal: conf.flag("internal")?,
+            pod_network: conf.flag("podNetwork")?,
+            subnets,
+        };
+        check.ask(request, context).map(Some)
+    }
+
+    /// Returns the interfaces from which the firewall accepts VXLAN packets ([`Overlay::sender_devices`]).
+    fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
+        let interfaces = &self.underlay.interfaces;
+        // COMPAT(0.1.0-beta): that agent writes the allowed senders to sets that the current rules do not read.
+        let has_old_agent = response.is_some_and(|response| response.has_previous_layout);
+        match self.peers.control_plane() {
+            // With encryption, matching the WireGuard device is faster than looking up the route to the sender.
+            Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
+            Some(ControlPlane::Evpn) if interfaces.is_empty() => {
+                Err(conf.missing("underlay", "expected the interface by which packets of the other hosts arrive"))
+            }
+            Some(ControlPlane::Evpn) => Ok(interfaces.clone()),
+            Some(ControlPlane::OverlayAgent) | None => Ok(Vec::new()),
+        }
+    }
+}
+
+fn parse_vni(conf: &Node<'_>) -> Result<u32, Error> {
+    let vni = conf.number("vni", 1..=MAX_VNI)?;
+    vni.ok_or_else(|| conf.missing("vni", "expected the VXLAN network identifier, the same on all hosts"))
+}
+
+/// Parses the keys that an overlay shares with the plugin `bridge`.
+fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Bridge, Error> {
+    let bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
+    // COMPAT(0.1.0-beta): hairpin mode is the default only for ADD. CHECK must not require it, because containers
+    // that 0.1.0-alpha or 0.1.0-beta attached may lack it.
+    if request.command == Command::Add && request.conf().optional_flag("hairpinMode")?.is_none() {
+        return Ok(bridge.with_hairpin());
+    }
+    Ok(bridge)
+}
+
+/// Refuses the keys of the plugin `bridge` that an overlay does not support.
+fn refuse_bridge_only_keys(conf: &Node<'_>) -> Result<(), Error> {
+    for key in ["vlan", "vlanTrunk", "promiscMode"] {
+        if conf.get(key)?.is_some() {
+            let error = Error { code: Code::UnsupportedField, ..conf.key_error(key, "is for bridge networks only") };
+            return Err(error.with_details("an overlay has no VLANs; use another vni instead"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the boolean `runtimeConfig.KEY`, or `false` if it is missing.
+fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
+    request.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
 }
 
 /// Returns the preferred tunnel address of a network that uses `overlay-agent`. If the VXLAN device exists, that is the
