@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{LinkSettings, LocalSource, Request as AgentRequest};
+use agent_protocol::{CONFIG_FILE, LinkSettings, LocalSource, Request as AgentRequest};
 use cni::json::{Json, Node};
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -15,8 +15,8 @@ use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, 
 use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
 
-const ADVICE: &str =
-    "start it with: systemctl start overlay-agent; `cnm status` says why it does not run; or list the hosts in peers";
+/// The advice for a host that belongs to a cluster, but whose agent does not run.
+const START_AGENT: &str = "start it with: systemctl start overlay-agent; `cnm status` says why it does not run";
 
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct Check<'a> {
@@ -59,7 +59,7 @@ impl Check<'_> {
             }
             Err(reason) => {
                 let host_subnets = self.read_saved(request, context)?;
-                report_missing_agent(request, reason)?;
+                report_missing_agent(request, context, reason)?;
                 return Ok(Response { has_previous_layout: false, host_subnets });
             }
         };
@@ -148,7 +148,7 @@ impl Check<'_> {
         let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
         let msg =
             format!("overlay-agent does not run, and this host has no part of {subnets} to assign addresses from");
-        Err(Error::new(code, msg).with_details(ADVICE))
+        Err(advise_cluster_setup(request, context, Error::new(code, msg).with_details(START_AGENT)))
     }
 }
 
@@ -204,16 +204,40 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
 }
 
 /// Reports that the agent does not answer: as an error to `cnm status`, or as a warning of ADD in the runtime's log.
-fn report_missing_agent(request: &Request, reason: &str) -> Result<(), Error> {
+fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {
             let msg = format!("overlay-agent does not answer: {reason}");
-            Err(Error::new(Code::LimitedConnectivity, msg).with_details(ADVICE))
+            let error = Error::new(Code::LimitedConnectivity, msg).with_details(START_AGENT);
+            Err(advise_cluster_setup(request, context, error))
         }
         Command::Add => {
-            eprintln!("overlay-agent does not answer ({reason}): other hosts do not see this container yet; {ADVICE}");
+            let msg = format!("overlay-agent does not answer ({reason}): other hosts do not see this container yet");
+            let warning = Error::new(Code::LimitedConnectivity, msg).with_details(START_AGENT);
+            eprintln!("{}", advise_cluster_setup(request, context, warning));
             Ok(())
         }
         Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),
     }
+}
+
+/// Adds the commands that set up a cluster to an error about the missing agent, if the agent is not configured.
+///
+/// The commands go into `msg`, because container engines do not show `details`. A Kubernetes pod network gets no such
+/// advice: `cnm-kubernetes` configures its agent.
+pub(crate) fn advise_cluster_setup(request: &Request, context: &Context<'_>, mut error: Error) -> Error {
+    if request.conf().flag("podNetwork").unwrap_or_default() {
+        return error;
+    }
+
+    let agent_config = (context.read_file)(Path::new(CONFIG_FILE));
+    if agent_config.is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound) {
+        error.msg += "; this host is not in a cluster: run `cnm cluster init` on the first host, \
+                      or `cnm cluster join TOKEN` on the others";
+        error.details = format!(
+            "{CONFIG_FILE} does not exist; if the agent uses another configuration file, run: \
+             systemctl start overlay-agent"
+        );
+    }
+    error
 }

@@ -213,7 +213,7 @@ impl Tunnel {
         let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent);
         let preferred =
             if has_agent && !underlay_conf.encrypted { preferred_address(context, vni, &underlay_conf)? } else { None };
-        let underlay = underlay_conf.resolve(request, context.host, &mut peers, preferred)?;
+        let underlay = underlay_conf.resolve(request, context, &mut peers, preferred)?;
         let mtu = choose_mtu(request, requested_mtu, &underlay)?;
 
         let vxlan = Vxlan {

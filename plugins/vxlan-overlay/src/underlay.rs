@@ -9,9 +9,10 @@ use cni::json::Node;
 use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::{
-    ENCRYPTED_UNDERLAY, Family, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup,
+    Context, ENCRYPTED_UNDERLAY, Family, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup,
 };
 
+use crate::agent::advise_cluster_setup;
 use crate::peers::{Peers, is_set};
 
 /// How this host sends VXLAN packets to the other hosts.
@@ -105,12 +106,13 @@ impl UnderlayConf {
     pub(crate) fn resolve(
         &self,
         request: &Request,
-        host: &dyn Host,
+        context: &Context<'_>,
         peers: &mut Peers,
         preferred: Option<IpAddr>,
     ) -> Result<Underlay, Error> {
         let command = request.command;
-        let device = self.find_device(command, host)?;
+        let host = context.host;
+        let device = self.find_device(request, context)?;
         let named_device = device.as_ref().map(|device| device.name.clone());
         let (local, local_device) = self.choose_address(command, host, device.as_ref(), peers, preferred)?;
 
@@ -155,14 +157,14 @@ impl UnderlayConf {
     }
 
     /// Looks up the interface that the configuration selects by `underlay` or `encrypted`, if any.
-    fn find_device(&self, command: Command, host: &dyn Host) -> Result<Option<Link>, Error> {
+    fn find_device(&self, request: &Request, context: &Context<'_>) -> Result<Option<Link>, Error> {
         let Some(name) = &self.device else { return Ok(None) };
         if self.encrypted {
-            return find_encrypted_underlay(command, host).map(Some);
+            return find_encrypted_underlay(request, context).map(Some);
         }
-        match host.link(&LinkName::Name(name.clone())).map_err(kernel_error)? {
+        match context.host.link(&LinkName::Name(name.clone())).map_err(kernel_error)? {
             Some(link) => Ok(Some(link)),
-            None => Err(not_found(command, &format!("underlay: this host has no device {name}"))),
+            None => Err(not_found(request.command, &format!("underlay: this host has no device {name}"))),
         }
     }
 
@@ -225,7 +227,8 @@ impl UnderlayConf {
 ///
 /// # Errors
 /// If the device does not exist. An encrypted overlay never falls back to an unencrypted interface.
-fn find_encrypted_underlay(command: Command, host: &dyn Host) -> Result<Link, Error> {
+fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<Link, Error> {
+    let host = context.host;
     let device = host.link(&LinkName::Name(ENCRYPTED_UNDERLAY.to_owned())).map_err(kernel_error)?;
     if let Some(device) = device.filter(|device| device.kind.name() == "wireguard") {
         return Ok(device);
@@ -240,8 +243,9 @@ fn find_encrypted_underlay(command: Command, host: &dyn Host) -> Result<Link, Er
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard
     );
-    Err(Error { code: not_found(command, "").code, ..Error::config(msg) }
-        .with_details("run: systemctl restart overlay-agent; if that does not help: journalctl -u overlay-agent"))
+    let error = Error::new(not_found_code(request.command), msg)
+        .with_details("run: systemctl restart overlay-agent; if that does not help: journalctl -u overlay-agent");
+    Err(advise_cluster_setup(request, context, error))
 }
 
 /// Returns the local address if the configuration names neither an interface nor an address: this host's address in the
@@ -384,15 +388,18 @@ fn reaches_other_hosts(link: &Link) -> bool {
 /// The code with which CHECK reports a difference. `lifecycle` uses the same code.
 const CHECK_FAILED: Code = Code::Other(100);
 
-/// Returns the error for an interface or address that does not exist. The runtime may repeat ADD, because the interface
-/// or address can appear later.
-fn not_found(command: Command, text: &str) -> Error {
-    let code = match command {
+/// Returns the error code for a missing interface or address. ADD gets "try again", because either can appear later.
+const fn not_found_code(command: Command) -> Code {
+    match command {
         Command::Status => Code::NotAvailable,
         Command::Check => CHECK_FAILED,
         Command::Add | Command::Del | Command::Gc | Command::Version => Code::TryAgain,
-    };
-    Error::new(code, text).with_details(
+    }
+}
+
+/// Returns the error for an underlay interface or address that this host does not have.
+fn not_found(command: Command, text: &str) -> Error {
+    Error::new(not_found_code(command), text).with_details(
         "set underlay to the interface or address by which the other hosts reach this one; `ip address show` lists them",
     )
 }

@@ -24,7 +24,10 @@ fn an_encrypted_network_is_refused_with_the_name_of_the_missing_module() {
     let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "encrypted": true}"#;
     let error = |mut kernel: FakeKernel| {
         let request = driver_tests::request(Command::Add, "one", conf.into());
-        Overlay::parse(&request, &driver_tests::context(&RefCell::new(&mut kernel))).unwrap_err().msg
+        let kernel = RefCell::new(&mut kernel);
+        // The agent's configuration file exists, so the error does not suggest to set up a cluster.
+        let context = Context { read_file: &|_| Ok(String::new()), ..driver_tests::context(&kernel) };
+        Overlay::parse(&request, &context).unwrap_err().msg
     };
     let kernel = FakeKernel::without_sandbox();
     assert_eq!(

@@ -4,6 +4,7 @@
 
 mod check;
 mod golden;
+mod missing_agent;
 
 use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6, link_named};
 use fake_kernel::FakeKernel;
