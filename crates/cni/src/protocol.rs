@@ -162,6 +162,11 @@ fn parse_conf(bytes: &[u8]) -> Result<Json, Error> {
         let msg = format!("the configuration on stdin is longer than {MAX_INPUT} bytes (8 MiB)");
         return Err(Error::new(Code::Decoding, msg));
     }
+    if bytes.trim_ascii().is_empty() {
+        let msg = "unexpected end of JSON input: the network configuration on stdin is empty, \
+                   expected a JSON object with the keys cniVersion, name and type";
+        return Err(Error::new(Code::Decoding, msg));
+    }
     Json::parse(bytes)
 }
 

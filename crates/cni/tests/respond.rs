@@ -134,7 +134,10 @@ fn errors_are_checked_in_the_order_of_libcni() {
     );
     // The configuration is checked in this order: JSON, network name, command, version.
     for (stdin, expected) in [
-        ("", r#"{"code":6,"msg":"error unmarshall network config: unexpected end of JSON input: nothing was sent"}"#),
+        (
+            "",
+            r#"{"code":6,"msg":"error unmarshall network config: unexpected end of JSON input: the network configuration on stdin is empty, expected a JSON object with the keys cniVersion, name and type"}"#,
+        ),
         ("{}", r#"{"code":7,"msg":"missing network name"}"#),
         (r#"{"name":"-x"}"#, r#"{"code":7,"msg":"invalid characters found in network name","details":"-x"}"#),
         (r#"{"name":"n","cniVersion":"9.9.9"}"#, r#"{"code":4,"msg":"unknown CNI_COMMAND: FOO"}"#),
@@ -142,6 +145,15 @@ fn errors_are_checked_in_the_order_of_libcni() {
         assert_eq!(outcome("FOO", stdin), format!("1 {expected}"));
         let bare = call(&Fake::default(), "FOO", &[], stdin);
         assert_eq!(compact(&bare), format!("1 {expected}"), "an unknown command requires no variables");
+    }
+}
+
+#[test]
+fn a_blank_configuration_is_reported_as_empty_with_the_expected_form() {
+    for stdin in ["", " \r\n\t"] {
+        let reply = outcome("ADD", stdin);
+        assert!(reply.contains("the network configuration on stdin is empty"), "{reply}");
+        assert!(reply.contains("a JSON object with the keys cniVersion, name and type"), "{reply}");
     }
 }
 

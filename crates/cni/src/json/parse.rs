@@ -16,7 +16,7 @@ impl Json {
         let text = String::from_utf8_lossy(bytes);
         serde_json::from_str(&text).map_err(|error| {
             let msg = if text.trim().is_empty() {
-                "unexpected end of JSON input: nothing was sent".to_owned()
+                "unexpected end of JSON input: the input is empty, expected a JSON object".to_owned()
             } else if error.is_eof() {
                 format!("unexpected end of JSON input: {error}")
             } else {

@@ -110,8 +110,8 @@ fn elements_of_lists_are_addresses() {
 #[test]
 fn invalid_json_is_an_error() {
     for (text, expected) in [
-        ("", "unexpected end of JSON input: nothing was sent"),
-        (" \n", "unexpected end of JSON input: nothing was sent"),
+        ("", "unexpected end of JSON input: the input is empty, expected a JSON object"),
+        (" \n", "unexpected end of JSON input: the input is empty, expected a JSON object"),
         ("x", "expected value at line 1 column 1"),
         (r#"{"name":"n""#, "unexpected end of JSON input: EOF while parsing an object at line 1 column 11"),
         (r#"{"name":"n",}"#, "trailing comma at line 1 column 13"),
