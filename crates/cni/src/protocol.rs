@@ -191,6 +191,6 @@ fn run(plugin: &dyn Plugin, request: &Request) -> Result<String, Error> {
 fn undo_add(plugin: &dyn Plugin, request: &Request, error: Error) -> Error {
     match plugin.del(&request.with_command(Command::Del)) {
         Ok(()) => error,
-        Err(cleanup) => error.with_details(format!("removing the attachment again failed too: {cleanup}")),
+        Err(cleanup) => error.with_details(format!("rolling back with DEL failed, too: {cleanup}")),
     }
 }

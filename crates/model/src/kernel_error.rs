@@ -60,7 +60,7 @@ impl From<KernelError> for cni::Error {
             EPERM | EACCES => {
                 "the plugin needs root, or CAP_NET_ADMIN and CAP_SYS_ADMIN, in the user namespace that owns the network namespace"
             }
-            EOPNOTSUPP => "the running kernel lacks this feature; load its module or leave the key out",
+            EOPNOTSUPP => "the running kernel lacks this feature; load its module or remove the option that needs it",
             _ => "",
         };
         Self::internal(error.to_string()).with_details(advice)

@@ -47,7 +47,11 @@ pub fn serve_by_name(plugins: &[&dyn Plugin], aliases: &[(&str, &str)]) -> ExitC
         return serve(*plugin);
     }
 
-    let text = format!("{name:?} is no plugin of this executable; link it to one of these names: {}", names.join(" "));
+    let names = names.join(" ");
+    let text = format!(
+        "this executable selects its plugin by its file name, and {name:?} is not a plugin; \
+         copy or link it to one of these names: {names}"
+    );
     print(&Reply::failure(&Error::internal(text), None))
 }
 
@@ -104,8 +108,8 @@ fn print(reply: &Reply) -> ExitCode {
 #[expect(clippy::disallowed_methods, reason = "a panic hook cannot return to main")]
 fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
-        let error = Error::new(Code::Internal, format!("defect in the plugin: {panic}"))
-            .with_details("please report it; DEL or GC removes what is left");
+        let error = Error::new(Code::Internal, format!("bug in the plugin: {panic}"))
+            .with_details("please report it; removing the container (CNI DEL or GC) cleans up its stale state");
         print(&Reply { stdout: error.print(None), stderr: format!("{panic}\n"), exit: 1 });
         std::process::exit(1);
     }));

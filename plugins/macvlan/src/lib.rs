@@ -26,7 +26,7 @@ Keys: master (the interface of the default route), linkInContainer, mode (bridge
 bcqueuelen, ipam, dns; and beyond the reference plugin:
   master: eth0.10       a missing VLAN interface is created, and deleted with the last endpoint;
                         parent means the same as master
-  bclim                 a multicast address with more receivers is delivered later (kernel: 1); -1: never later. Linux 6.4
+  bclim                 multicasts with more receivers are queued (default: 1; -1: never). Needs Linux 6.4
   internal: true        no connection to other networks: the master is a dummy interface
   hostAccess: true      the host and the endpoints can reach each other
   hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address: in the subnet,

@@ -156,7 +156,7 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
     }
     let what = format!("{count} ports, but a container can publish at most {MAX_INGRESS_PORTS} on all hosts");
     Err(Error::config(format!("runtimeConfig.portMappings: {what}"))
-        .with_details("publish fewer, or publish them with hostIP, on the container's own host only"))
+        .with_details("publish fewer ports, or set hostIP to publish them only on the container's host"))
 }
 
 /// Checks that no key contradicts `ingress`.

@@ -7,7 +7,7 @@
 use std::fs;
 use std::io;
 
-use cni::{Code, Error};
+use cni::Error;
 use regex_lite::Regex;
 
 /// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
@@ -21,7 +21,7 @@ pub(crate) fn read() -> Result<Option<String>, Error> {
     match fs::read(FILE) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::new(Code::Io, format!("read {FILE}: {error}"))),
+        Err(error) => Err(Error::io("read", FILE, error)),
     }
 }
 

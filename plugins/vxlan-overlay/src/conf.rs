@@ -65,9 +65,9 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
         Some(("peers, group, fdb or another control plane", "overlay-agent tells the hosts which ports there are"))
     } else if !bridge.is_gateway() {
-        Some(("a network without isGateway", "the hosts need addresses in the network"))
+        Some(("a network without isGateway", "each host needs an address in the network; set isGateway"))
     } else if !is_divided {
-        Some(("rangeStart and rangeEnd", "each host needs a part of the subnet (ipam.hostPrefix)"))
+        Some(("rangeStart and rangeEnd", "each host needs its own host subnet; use ipam.hostPrefix instead"))
     } else {
         None
     };

@@ -56,13 +56,13 @@ impl Driver for Overlay {
     const TYPE: &'static str = "vxlan-overlay";
     const HELP: &'static str = "\
 vxlan-overlay: connects containers on different hosts to one layer 2 network, with a bridge and a VXLAN device on each host.
-Keys in addition to those of bridge (vlan, vlanTrunk and promiscMode are not supported):
+Keys in addition to the bridge plugin's (vlan, vlanTrunk and promiscMode are not supported):
   vni              VXLAN network identifier, 1 to 16777215, the same on all hosts. The VXLAN device is vx<vni>, the bridge
                    ov<vni> unless the key bridge has another name
   port             UDP port, 4789 by default, the same on all hosts
   encrypted        true: WireGuard encrypts the packets between the hosts. overlay-agent connects them, and needs UDP port 4795
   underlay, local  interface, and IP address, by which the other hosts reach this one. Default: the address that
-                   overlay-agent uses; without the agent, that of the default route
+                   overlay-agent uses; without the agent, the default route's interface
   controlPlane     how hosts learn where containers are: overlay-agent (default), or evpn for a BGP daemon like FRR
   peers            instead of controlPlane: IP addresses of all hosts, including this one
   group            instead of controlPlane: a multicast group. underlay must be an interface

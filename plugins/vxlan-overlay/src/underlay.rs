@@ -258,7 +258,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
         }
     }
     if !hosts.is_empty() {
-        return Err(not_found(command, "underlay is missing, and no host in the list has an address of this host"));
+        return Err(not_found(command, "underlay is missing, and none of the listed peers is an address of this host"));
     }
 
     if let Some(device) = host.default_link(Netns::Host).map_err(kernel_error)?

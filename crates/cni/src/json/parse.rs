@@ -41,10 +41,12 @@ fn explain_invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Er
     let (name, advice) = match character {
         '\u{feff}' => ("a byte-order mark", "save the file as UTF-8 without BOM"),
         '\u{fffd}' => ("a byte that is not UTF-8", "save the file as UTF-8"),
-        '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it by a usual space"),
+        '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
         '\u{200b}'..='\u{200f}' | '\u{2060}' => ("an invisible character", "delete it"),
         '\u{2018}'..='\u{201f}' => ("a typographic quotation mark", "replace it by \""),
-        _ if character.is_whitespace() && !character.is_ascii() => ("an unusual space", "replace it by a usual one"),
+        _ if character.is_whitespace() && !character.is_ascii() => {
+            ("an unusual space", "replace it with a plain space")
+        }
         _ => return None,
     };
     let code = u32::from(character);

@@ -133,11 +133,11 @@ fn mistakes_that_editors_do_not_show_are_named() {
         ("\u{feff}{}".as_bytes(), "a byte-order mark (U+FEFF) at line 1 column 1; save the file as UTF-8 without BOM"),
         (
             "{\n\u{a0} \"name\": \"n\"}".as_bytes(),
-            "a no-break space (U+00A0) at line 2 column 1; replace it by a usual space",
+            "a no-break space (U+00A0) at line 2 column 1; replace it with a plain space",
         ),
         (
             "{\"name\":\u{a0}\"n\"}".as_bytes(),
-            "a no-break space (U+00A0) at line 1 column 9; replace it by a usual space",
+            "a no-break space (U+00A0) at line 1 column 9; replace it with a plain space",
         ),
         ("{“name”: 1}".as_bytes(), "a typographic quotation mark (U+201C) at line 1 column 2; replace it by \""),
         (b"{\xa0\"name\": 1}", "a byte that is not UTF-8 (U+FFFD) at line 1 column 2; save the file as UTF-8"),

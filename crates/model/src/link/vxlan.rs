@@ -52,7 +52,10 @@ impl Vxlan {
             return Some(format!("has group {}, not {}", or_none(have.group), or_none(self.group)));
         }
         if have.underlay != self.underlay {
-            return Some(format!("sends by link {}, not {} (0: as the routes say)", have.underlay, self.underlay));
+            return Some(format!(
+                "sends by link {}, not {} (0: the routing table decides)",
+                have.underlay, self.underlay
+            ));
         }
         if have.learning != self.learning {
             let switch = |on: bool| if on { "on" } else { "off" };
