@@ -1,0 +1,5 @@
+//! Routes and policy routing rules, on the host and in sandboxes.
+
+pub(crate) mod route;
+pub(crate) mod rule;
+pub(crate) mod sandbox;
