@@ -33,10 +33,10 @@ pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
 }
 
-/// Passes a parsed configuration value through, but turns an error into `None` if `deleting` is true ([`is_deleting`]).
-/// So an invalid key does not block DEL and GC.
-pub fn ignore_invalid_if<T>(deleting: bool, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
-    if deleting { Ok(value.unwrap_or_default()) } else { value }
+/// Returns a parsed configuration value unchanged, except that DEL and GC ([`is_deleting`]) get `None` instead of an
+/// error. So an invalid key does not block the cleanup.
+pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+    if is_deleting(command) { Ok(value.unwrap_or_default()) } else { value }
 }
 
 /// Parses the key `mtu`, in bytes. Returns `None` if the key is absent or 0: then the kernel chooses the MTU.

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use cni::json::Node;
 use cni::{AddResult, Command, Dns, Error, Interface, Request};
-use model::configuration::{ignore_invalid_if, is_deleting, mtu};
+use model::configuration::{ignore_error_on_delete, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
     Context, Driver, Endpoint, EndpointLinks, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkLifetime, LinkSpec, Mac,
@@ -43,13 +43,13 @@ reference plugin:
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
+        let command = request.command;
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
-        let previous = if request.command == Command::Add { request.prev_result()? } else { None };
-        let parent = match (ignore_invalid_if(deleting, Parent::of_conf(&conf, netns))?, &previous) {
+        let previous = if command == Command::Add { request.prev_result()? } else { None };
+        let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),
             (None, Some(previous)) => Some(Parent { name: only_interface(previous)?, netns }),
-            (None, None) => match (request.command, netns) {
+            (None, None) => match (command, netns) {
                 (Command::Add, _) | (Command::Status, Netns::Host) => {
                     Some(Parent::of_default_route(context.host, netns)?)
                 }
@@ -57,20 +57,20 @@ reference plugin:
             },
         };
 
-        let this = Self {
+        let network = Self {
             parent,
-            mode: ignore_invalid_if(deleting, parse_word(&conf, "mode"))?.unwrap_or(IpvlanMode::L2),
-            flag: ignore_invalid_if(deleting, parse_word(&conf, "flag"))?.unwrap_or(IpvlanFlag::Bridge),
-            mtu: ignore_invalid_if(deleting, mtu(&conf))?,
+            mode: ignore_error_on_delete(command, parse_word(&conf, "mode"))?.unwrap_or(IpvlanMode::L2),
+            flag: ignore_error_on_delete(command, parse_word(&conf, "flag"))?.unwrap_or(IpvlanFlag::Bridge),
+            mtu: ignore_error_on_delete(command, mtu(&conf))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             previous: previous.unwrap_or_default(),
             dns: request.dns()?,
         };
-        if request.command == Command::Add && this.ipam.is_none() && this.previous.ips.is_empty() {
+        if command == Command::Add && network.ipam.is_none() && network.previous.ips.is_empty() {
             return Err(Error::config("ipam: an ipvlan interface needs an IP address")
                 .with_details("add an IPAM plugin, or list ipvlan behind a plugin whose result has addresses"));
         }
-        Ok(this)
+        Ok(network)
     }
 
     fn ipam(&self) -> Option<&str> {

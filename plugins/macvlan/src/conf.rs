@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cni::json::{Json, Node};
 use cni::{Command, Dns, Error, Request};
-use model::configuration::{MacSource, ignore_invalid_if, is_deleting, mtu, wanted_mac};
+use model::configuration::{MacSource, ignore_error_on_delete, is_deleting, mtu, wanted_mac};
 use model::{Context, Mac, MacvlanMode, Netns, Parent};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
@@ -49,36 +49,36 @@ impl Macvlan {
     /// parent.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
+        let command = request.command;
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
-        let this = Self {
+        let network = Self {
             name: request.network.clone(),
             uplink: Uplink::Unknown,
-            mode: ignore_invalid_if(deleting, mode(&conf))?.unwrap_or(MacvlanMode::Bridge),
-            mtu: ignore_invalid_if(deleting, mtu(&conf))?,
-            mac: ignore_invalid_if(deleting, wanted_mac(request, MAC_SOURCES))?,
-            broadcast_queue: ignore_invalid_if(deleting, conf.number("bcqueuelen", 0..=u32::MAX))?
+            mode: ignore_error_on_delete(command, mode(&conf))?.unwrap_or(MacvlanMode::Bridge),
+            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            mac: ignore_error_on_delete(command, wanted_mac(request, MAC_SOURCES))?,
+            broadcast_queue: ignore_error_on_delete(command, conf.number("bcqueuelen", 0..=u32::MAX))?
                 .filter(|&length| length != 0),
-            broadcast_cutoff: ignore_invalid_if(deleting, conf.number("bclim", -1..=i32::MAX))?,
+            broadcast_cutoff: ignore_error_on_delete(command, conf.number("bclim", -1..=i32::MAX))?,
             host_access: conf.flag("hostAccess")?,
-            host_addresses: ignore_invalid_if(deleting, host_addresses(&conf).map(Some))?.unwrap_or_default(),
+            host_addresses: ignore_error_on_delete(command, host_addresses(&conf).map(Some))?.unwrap_or_default(),
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         };
 
         let internal = conf.flag("internal")?;
-        let parent = ignore_invalid_if(deleting, Parent::of_conf(&conf, netns))?;
-        if !deleting {
-            this.check(&conf, internal, parent.as_ref(), netns)?;
+        let parent = ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?;
+        if !is_deleting(command) {
+            network.check(&conf, internal, parent.as_ref(), netns)?;
         }
 
         let uplink = match parent {
             Some(parent) => Uplink::Parent(parent),
             None if internal => Uplink::Internal,
-            None if deleting || (request.command == Command::Status && netns == Netns::Sandbox) => Uplink::Unknown,
+            None if is_deleting(command) || (command == Command::Status && netns == Netns::Sandbox) => Uplink::Unknown,
             None => Uplink::Parent(Parent::of_default_route(context.host, netns)?),
         };
-        Ok(Self { uplink, ..this })
+        Ok(Self { uplink, ..network })
     }
 
     /// Checks keys that depend on each other.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use cni::{AddResult, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
-use model::configuration::{ignore_invalid_if, is_deleting, masquerade_backend, mtu};
+use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
 use model::{
     Address, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkSpec, Mac, Need, Netns,
@@ -40,21 +40,21 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
+        let command = request.command;
         let wanted = conf.flag("ipMasq")?;
-        let this = Self {
-            mtu: ignore_invalid_if(deleting, mtu(&conf))?,
-            masquerade: ignore_invalid_if(deleting, masquerade_backend(&conf, context, wanted))?,
+        let network = Self {
+            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            masquerade: ignore_error_on_delete(command, masquerade_backend(&conf, context, wanted))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
         };
 
-        if !deleting && this.ipam.is_none() {
+        if !is_deleting(command) && network.ipam.is_none() {
             return Err(Error::config("ipam: a ptp interface needs an IP address").with_details(
                 "add an IPAM plugin, for example: \"ipam\": {\"type\": \"host-local\", \"subnet\": \"10.1.0.0/24\"}",
             ));
         }
-        Ok(this)
+        Ok(network)
     }
 
     fn ipam(&self) -> Option<&str> {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use cni::json::Node;
 use cni::{AddResult, Error, Ip, Request};
-use model::configuration::{ignore_invalid_if, is_deleting};
+use model::configuration::ignore_error_on_delete;
 use model::interface::addresses_of;
 use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Resource, Source, SourceRouting};
 
@@ -34,10 +34,10 @@ Keys:
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
+        let command = request.command;
         Ok(Self {
-            table: ignore_invalid_if(deleting, conf.number("table", 1..=u32::MAX))?,
-            gateways: ignore_invalid_if(deleting, gateways(&conf).map(Some))?.unwrap_or_default(),
+            table: ignore_error_on_delete(command, conf.number("table", 1..=u32::MAX))?,
+            gateways: ignore_error_on_delete(command, gateways(&conf).map(Some))?.unwrap_or_default(),
             kept: if conf.flag("addSourceHints")? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
         })
     }

@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use cni::{AddResult, Dns, Error, Interface, Request};
-use model::configuration::{MacSource, ignore_invalid_if, is_deleting, link_name, mtu, wanted_mac};
+use model::configuration::{MacSource, ignore_error_on_delete, link_name, mtu, wanted_mac};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
     Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, Resource, Tap,
@@ -36,8 +36,8 @@ interface becomes its port), selinuxContext, ipam, dns";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
-        let id = |key| ignore_invalid_if(deleting, conf.number(key, 0..=u32::MAX));
+        let command = request.command;
+        let id = |key| ignore_error_on_delete(command, conf.number(key, 0..=u32::MAX));
         Ok(Self {
             tap: Tap {
                 multi_queue: conf.flag("multiQueue")?,
@@ -45,9 +45,9 @@ interface becomes its port), selinuxContext, ipam, dns";
                 group: id("group")?,
                 selinux_context: conf.text("selinuxContext")?.map(str::to_owned),
             },
-            bridge: ignore_invalid_if(deleting, link_name(&conf, "bridge"))?.map(str::to_owned),
-            mac: ignore_invalid_if(deleting, wanted_mac(request, MAC_SOURCES))?,
-            mtu: ignore_invalid_if(deleting, mtu(&conf))?,
+            bridge: ignore_error_on_delete(command, link_name(&conf, "bridge"))?.map(str::to_owned),
+            mac: ignore_error_on_delete(command, wanted_mac(request, MAC_SOURCES))?,
+            mtu: ignore_error_on_delete(command, mtu(&conf))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         })

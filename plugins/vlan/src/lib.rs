@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use cni::{AddResult, Dns, Error, Interface, Request};
-use model::configuration::{ignore_invalid_if, is_deleting, link_name, mtu};
+use model::configuration::{ignore_error_on_delete, is_deleting, link_name, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
     Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, Parent, Resource,
@@ -32,18 +32,18 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
+        let command = request.command;
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
-        let master = ignore_invalid_if(deleting, link_name(&conf, "master"))?;
-        if master.is_none() && !deleting {
+        let master = ignore_error_on_delete(command, link_name(&conf, "master"))?;
+        if master.is_none() && !is_deleting(command) {
             let msg = "\"master\" field is required. It specifies the host interface name to create the VLAN for";
             return Err(Error::config(msg).with_details("set it to the name of an interface, see: ip link show"));
         }
         Ok(Self {
             master: master.map(|name| Parent { name: name.to_owned(), netns }),
             // VLAN id 0 is valid: its frames carry only a priority tag, and belong to the parent's untagged network.
-            id: ignore_invalid_if(deleting, conf.number("vlanId", 0..=4094))?.unwrap_or_default(),
-            mtu: ignore_invalid_if(deleting, mtu(&conf))?,
+            id: ignore_error_on_delete(command, conf.number("vlanId", 0..=4094))?.unwrap_or_default(),
+            mtu: ignore_error_on_delete(command, mtu(&conf))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         })

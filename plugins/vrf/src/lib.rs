@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use cni::{AddResult, Error, Request};
-use model::configuration::{ignore_invalid_if, is_deleting, link_name};
+use model::configuration::{ignore_error_on_delete, is_deleting, link_name};
 use model::interface::{Dad, addresses_of, link_resources};
 use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Owner, Resource, VrfPort};
 
@@ -28,13 +28,13 @@ Keys:
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
-        let deleting = is_deleting(request.command);
-        let name = ignore_invalid_if(deleting, link_name(&conf, "vrfname"))?.map(str::to_owned);
-        if name.is_none() && !deleting {
+        let command = request.command;
+        let name = ignore_error_on_delete(command, link_name(&conf, "vrfname"))?.map(str::to_owned);
+        if name.is_none() && !is_deleting(command) {
             return Err(Error::config("configuration is expected to have a valid vrf name")
                 .with_details("set vrfname, for example to \"blue\""));
         }
-        let table = ignore_invalid_if(deleting, conf.number("table", 0..=u32::MAX))?;
+        let table = ignore_error_on_delete(command, conf.number("table", 0..=u32::MAX))?;
         Ok(Self { name, table: table.filter(|&table| table != 0) })
     }
 
