@@ -61,9 +61,9 @@ impl fmt::Display for Command {
 /// A container's interface in a network: an entry of `cni.dev/valid-attachments`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Attachment {
-    /// `containerID`.
+    /// The container's id (`containerID`).
     pub container_id: String,
-    /// `ifname`.
+    /// The interface name in the container (`ifname`).
     pub ifname: String,
 }
 

@@ -32,9 +32,9 @@ pub struct Attributes {
     pub mac: Option<Mac>,
     /// MTU, in bytes.
     pub mtu: Option<u32>,
-    /// `IFF_PROMISC`.
+    /// Promiscuous mode (`IFF_PROMISC`).
     pub promisc: Option<bool>,
-    /// `IFF_ALLMULTI`.
+    /// All-multicast mode (`IFF_ALLMULTI`).
     pub allmulti: Option<bool>,
     /// `IFLA_TXQLEN`: length of the transmit queue, in packets.
     pub txqlen: Option<u32>,

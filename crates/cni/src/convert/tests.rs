@@ -205,7 +205,7 @@ const ALL_FIELDS_1_1_0: &str = concat!(
 );
 
 #[test]
-fn fields_of_1_1_0_are_omitted_in_older_versions_except_those_of_routes() {
+fn fields_of_1_1_0_are_omitted_in_older_versions_except_in_routes() {
     let result = parse(ALL_FIELDS_1_1_0, Version::V0_1_0).expect("a result");
     assert_eq!((result.routes[0].scope, result.routes[0].table), (Some(0), Some(0)), "0 is not the same as unset");
     assert_eq!(compact(&result, Version::V1_1_0), ALL_FIELDS_1_1_0);

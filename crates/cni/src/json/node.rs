@@ -17,7 +17,7 @@ pub struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Returns the whole document. Its path is empty.
+    /// Creates the node for a whole document. Its path is empty.
     #[must_use]
     pub fn root(value: &'a Json) -> Self {
         Self { path: String::new(), value }
@@ -35,7 +35,7 @@ impl<'a> Node<'a> {
         &self.path
     }
 
-    /// Returns the value without its path.
+    /// Returns the node's JSON value.
     #[must_use]
     pub fn value(&self) -> &'a Json {
         self.value

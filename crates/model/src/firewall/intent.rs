@@ -9,7 +9,7 @@ use crate::{
     Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication, RuleOwner, RuleOwnerId,
 };
 
-/// One thing that the firewall should do. The backend decides which rules that takes.
+/// A firewall behaviour that a plugin asks for, such as masquerading. The backend turns it into rules.
 ///
 /// A *shared* intent has rules for the whole network: the first endpoint creates them, and they are deleted with the
 /// last one.

@@ -44,7 +44,7 @@ pub struct Publication {
 /// A published port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PublishedPort {
-    /// The protocol of both ports.
+    /// The transport protocol of the host port and the container port.
     pub protocol: Protocol,
     /// The host's address to which clients connect (`hostIP`). `None` is every address, `0.0.0.0` every IPv4 address,
     /// `::` every IPv6 address.
@@ -113,7 +113,7 @@ impl Protocol {
         }
     }
 
-    /// Returns the name in configurations and firewall rules.
+    /// Returns the protocol's name in configurations and firewall rules.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -28,7 +28,7 @@ pub struct RuleOwner {
 pub enum RuleOwnerId {
     /// All endpoints of the network with this name.
     Network(String),
-    /// One endpoint.
+    /// A single endpoint owns the rules.
     Endpoint {
         /// The tag in the comments of the endpoint's rules.
         tag: OwnerTag,

@@ -28,7 +28,7 @@ impl IpvlanMode {
         Self::ALL.into_iter().find(|mode| mode.number() == number)
     }
 
-    /// Returns the name in configurations and in `ip link`.
+    /// Returns the mode's name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ impl IpvlanFlag {
         Self::ALL.into_iter().find(|flag| flag.number() == number)
     }
 
-    /// Returns the name in configurations and in `ip link`.
+    /// Returns the flag's name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

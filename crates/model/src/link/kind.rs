@@ -18,7 +18,7 @@ pub enum LinkKind {
     Ifb,
     /// A link with a MAC address of its own on the network of its parent.
     Macvlan {
-        /// `IFLA_MACVLAN_MODE`.
+        /// How the macvlan reaches other macvlans on its parent (`IFLA_MACVLAN_MODE`).
         mode: MacvlanMode,
         /// `IFLA_MACVLAN_BC_QUEUE_LEN`: broadcasts that may wait for delivery; `None` is the kernel's default, 1000.
         broadcast_queue: Option<u32>,
@@ -28,9 +28,9 @@ pub enum LinkKind {
     },
     /// A link with IP addresses of its own and the MAC address of its parent.
     Ipvlan {
-        /// `IFLA_IPVLAN_MODE`.
+        /// Whether the ipvlan works on layer 2 or layer 3 (`IFLA_IPVLAN_MODE`).
         mode: IpvlanMode,
-        /// `IFLA_IPVLAN_FLAGS`.
+        /// How the ipvlan reaches other ipvlans on its parent (`IFLA_IPVLAN_FLAGS`).
         flag: IpvlanFlag,
     },
     /// An IEEE 802.1Q VLAN of its parent.

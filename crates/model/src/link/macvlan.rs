@@ -32,7 +32,7 @@ impl MacvlanMode {
         Self::ALL.into_iter().find(|mode| mode.number() == number)
     }
 
-    /// Returns the name in configurations and in `ip link`.
+    /// Returns the mode's name in configurations and in `ip link`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

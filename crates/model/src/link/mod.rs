@@ -42,7 +42,7 @@ pub struct LinkSpec {
     pub mac: Option<Mac>,
     /// Name of the bridge or VRF that the link is attached to.
     pub master: Option<String>,
-    /// `IFLA_GROUP`; 0 is the kernel's default.
+    /// The link's group (`IFLA_GROUP`); 0 is the kernel's default.
     pub group: u32,
     /// Whether the netlink message that creates the link also brings it up.
     pub up: bool,
@@ -147,18 +147,19 @@ pub struct Link {
     pub group: u32,
     /// Whether the link is administratively up (`IFF_UP`).
     pub up: bool,
-    /// `IFF_PROMISC`, set by a program. A bridge makes its ports promiscuous without this flag.
+    /// Whether a program has switched promiscuous mode on (`IFF_PROMISC`). A bridge makes its ports promiscuous
+    /// without this flag.
     pub promisc: bool,
     /// Whether the frames that this bridge forwards pass the firewall rules of IPv4 and IPv6, whatever the sysctls of
     /// `br_netfilter` say (`IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`).
     pub nf_call_iptables: bool,
-    /// `IFF_ALLMULTI`, set by a program.
+    /// Whether a program has switched all-multicast mode on (`IFF_ALLMULTI`).
     pub allmulti: bool,
     /// `IFLA_TXQLEN`: length of the transmit queue, in packets.
     pub txqlen: u32,
     /// RFC 2863 operational state (`IFLA_OPERSTATE`), 6 is up.
     pub operstate: u8,
-    /// `IFLA_IFALIAS`, empty if not set.
+    /// The link's alias (`IFLA_IFALIAS`), empty if not set.
     pub alias: String,
     /// Flags of a bridge port; `None` for other links.
     pub port: Option<PortFlags>,

@@ -10,7 +10,7 @@ use crate::network_group;
 
 /// `RT_TABLE_LOCAL`: the host's own addresses.
 const LOCAL: u32 = 255;
-/// `RT_TABLE_MAIN`.
+/// `RT_TABLE_MAIN`: the ordinary routing table.
 const MAIN: u32 = 254;
 
 /// Priority of the rules that let an internal network reach the host.

@@ -47,7 +47,7 @@ pub struct Source {
 pub struct SourceRule {
     /// The source address that the rule matches.
     pub source: IpAddr,
-    /// The routing table.
+    /// The routing table in which matching packets are looked up.
     pub table: u32,
 }
 

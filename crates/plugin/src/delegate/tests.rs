@@ -133,7 +133,7 @@ fn the_error_names_a_program_that_cannot_be_started() {
 }
 
 #[test]
-fn output_that_is_no_result_is_an_error() {
+fn output_that_is_not_a_result_is_an_error() {
     for (answer, good) in [("", false), ("null", true), ("{}", true), ("hello", false), (r#"{"ips":7}"#, false)] {
         let directory = Directory::new();
         directory.script("x", &format!("cat > /dev/null; printf '%s' '{answer}'"));
