@@ -1,4 +1,4 @@
-//! ADD: creates the network, the endpoint's link, asks for addresses, configures the rest, and returns the result.
+//! ADD: creates the network and the endpoint's link, gets addresses from IPAM, and configures the endpoint.
 
 use cni::{AddResult, Error, Request};
 use model::interface::has_family;
@@ -10,10 +10,10 @@ use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs, del, endpoint, report};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Attaches `owner` to the network of `driver`. `sandbox` is `CNI_NETNS`.
+    /// Attaches the endpoint `owner` to the driver's network. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
-    /// The cause. Nothing of this endpoint is left then, or the details say what could not be removed.
+    /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
     pub fn add(&self, kernel: &mut dyn LockableKernel, owner: &Owner, sandbox: &str) -> Result<AddResult, Error> {
         let Self { driver, ipam, request, .. } = *self;
         let endpoint = driver.endpoint(owner, kernel.random_mac());
@@ -28,20 +28,20 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// An attachment whose link exists.
+/// An ADD in progress: the endpoint's link exists, but is not configured yet.
 struct Attachment<'a, D> {
     driver: &'a D,
     network: &'a Network,
     endpoint: &'a Endpoint,
     owner: &'a Owner,
     sandbox: &'a str,
-    /// Index of the link, if it is on the host.
+    /// Index of the endpoint's link on the host. `None` if the endpoint has no link on the host.
     link: Option<u32>,
     request: Option<&'a Request>,
 }
 
 impl<D: Driver> Attachment<'_, D> {
-    /// Asks for addresses and configures everything.
+    /// Gets addresses from the IPAM plugin, configures the endpoint with them, and returns the result of ADD.
     fn configure(
         &self,
         kernel: &mut dyn LockableKernel,
@@ -60,8 +60,8 @@ impl<D: Driver> Attachment<'_, D> {
         };
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
         let mut join = driver.join(owner, sandbox, lease)?;
-        // Most drivers ignore the DNS settings of IPAM plugins, like the reference plugins. Those of a DHCP server
-        // count.
+        // Most drivers ignore the DNS settings of IPAM plugins, like the reference plugins. A DHCP server's DNS
+        // settings are used, unless the request overrides them.
         if let Some(dns) = dhcp_dns
             && self.request.map(Request::dns_override).transpose()?.flatten().is_none()
         {
@@ -69,7 +69,8 @@ impl<D: Driver> Attachment<'_, D> {
         }
 
         if let Some(link) = self.link {
-            // Set before the first firewall rule exists: DEL learns from the addresses which rules there can be.
+            // Set the alias before creating any firewall rule: DEL derives the rules to delete from the addresses in
+            // the alias.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
@@ -118,9 +119,9 @@ fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     }
 }
 
-/// Lets the kernel announce the addresses of a link, now and whenever its MAC address changes. So neighbours that
-/// remember another MAC address learn the new one at once. The kernel announces when the MAC address is set, also to
-/// the value that it has.
+/// Makes the kernel announce the addresses of a sandbox link (gratuitous ARP, unsolicited neighbour advertisement), so
+/// that neighbours update a stale MAC address at once. Setting the link's MAC address triggers the announcement, even
+/// if the value does not change.
 fn announce(session: &mut Session<'_>, name: &str, result: &AddResult) -> Result<(), Error> {
     let link = session.link(Netns::Sandbox, name)?.unwrap_or_default();
     let Some(mac) = link.mac else { return Ok(()) };

@@ -1,14 +1,14 @@
-//! Advice for changes that the kernel refuses: what the usual causes are.
+//! Adds advice on the usual causes to the kernel's errors.
 
 use cni::Error;
 use model::errno::{EACCES, EADDRINUSE, EHOSTUNREACH, EINVAL, ENETUNREACH};
 use model::{Change, KernelError, Link, LinkKind, Netns};
 
-/// The smallest MTU with which a link can have IPv6 addresses (RFC 8200), bytes.
+/// The smallest MTU with which a link can have IPv6 addresses (RFC 8200), in bytes.
 const IPV6_MTU: u32 = 1280;
 
-/// The error for a refused change: it names the link instead of its index, and says what to do about the usual causes.
-/// `link` is the link of the change, if it is known.
+/// Converts the kernel's error for `change` into a CNI error that names the link instead of its index, and has advice
+/// on the usual causes. `link` is the changed link, if known.
 pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error: KernelError) -> Error {
     let errno = error.errno;
     let error = match link {
@@ -34,7 +34,7 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
         {
             "IPv6 needs an MTU of 1280 bytes at least: raise mtu, or leave the IPv6 subnet out of ipam"
         }
-        // Without CAP_NET_ADMIN, the kernel answers EPERM.
+        // EACCES means that IPv6 is disabled. A missing CAP_NET_ADMIN would cause EPERM.
         (EACCES, Change::AddAddress(_, address)) if address.net.addr().is_ipv6() => {
             "IPv6 is disabled there: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam"
         }

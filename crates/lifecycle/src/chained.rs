@@ -18,7 +18,7 @@ use crate::session::{CallState, Session};
 /// ADD: adds what the plugin describes to the attachment of `owner`. `previous` is the result of the plugins before it.
 ///
 /// # Errors
-/// The cause. Nothing of the plugin is left then, or the details say what could not be removed.
+/// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
 pub fn add_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
@@ -33,7 +33,7 @@ pub fn add_chained<C: Chained>(
     outcome.map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(owner), kernel, owner, &intents, &[])))
 }
 
-/// Creates what a plugin has described, and returns its result. `intents` are the firewall's part.
+/// Creates the resources and firewall rules (`intents`) that a chained plugin has described, and returns its result.
 fn apply(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -44,7 +44,7 @@ fn apply(
     let mut state = CallState::default();
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
     firewall::install(kernel, owner, intents)?;
-    // Shared sysctls may open what the firewall must protect by then, so they come last.
+    // Shared sysctls such as `route_localnet` come last: they expose the host unless the firewall rules exist.
     resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
@@ -57,7 +57,7 @@ fn apply(
 /// runtime has kept it; rules of the reference plugins can only be found by its addresses.
 ///
 /// # Errors
-/// Everything that could not be removed.
+/// Tries every step, and reports all failures in one error.
 pub fn del_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
@@ -67,16 +67,16 @@ pub fn del_chained<C: Chained>(
     let host: &mut dyn Kernel = kernel;
     let addresses: Vec<IpAddr> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address.addr()).collect();
 
-    // A result that the plugin cannot use is as good as none.
+    // Treat a prevResult that the plugin rejects like a missing prevResult: DEL must not fail because of it.
     let adjustment = previous.and_then(|previous| plugin.adjust(owner, previous, &RefCell::new(host)).ok());
     let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
     delete(&plugin.cleanups(owner), kernel, owner, &intents, &addresses)
 }
 
-/// Removes objects of chained plugins without their configurations.
+/// Removes the objects that chained plugins have created for `owner`. Does not need the plugins' configurations.
 ///
 /// # Errors
-/// Everything that could not be removed.
+/// Tries every step, and reports all failures in one error.
 pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     delete(cleanups, kernel, owner, &[], &[])
 }
@@ -142,9 +142,6 @@ pub fn check_chained<C: Chained>(
 }
 
 /// REPAIR: restores what CHECK finds missing or different. Intact objects are not changed.
-///
-/// # Errors
-/// What cannot be restored.
 pub fn repair_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
@@ -166,7 +163,7 @@ pub fn repair_chained<C: Chained>(
 /// GC: removes what the plugin has added to attachments of `network` that are not `valid`.
 ///
 /// # Errors
-/// Everything that could not be removed.
+/// Tries every step, and reports all failures in one error.
 pub fn gc_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn Kernel,
@@ -183,7 +180,7 @@ pub fn gc_chained<C: Chained>(
             Cleanup::Tuning(directory) => failures.add(tuning::remove_invalid(kernel, network, &directory, &owners)),
             Cleanup::Shaping => failures.add(shaping::remove_invalid(kernel, network, &owners)),
             Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove_invalid(network, &owners))),
-            // They are in the sandbox, and disappear with it.
+            // These objects are in the sandbox, so the kernel deletes them with the namespace.
             Cleanup::SourceRouting | Cleanup::IngressTarget | Cleanup::VrfPort(_) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! CHECK: compares what ADD creates with the kernel, and with the result that the runtime has kept. Everything else is
-//! ignored.
+//! CHECK: compares the kernel's state with the driver's description and with prevResult. Objects that ADD does not
+//! create are ignored.
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
@@ -25,7 +25,7 @@ impl<D: Driver> Verbs<'_, D> {
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        // The lease may be one of the reference plugin's daemon.
+        // The reduced CHECK skips DHCP: the reference plugin's daemon may hold the lease instead of cnm's daemon.
         if let Some(ipam) = ipam.filter(|ipam| scope != Scope::Essentials || !ipam.is_dhcp()) {
             ipam.check()?;
         }
@@ -50,7 +50,7 @@ impl<D: Driver> Verbs<'_, D> {
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
-        // The described and the real name of the link on the host, if the reference plugin has created it.
+        // If the reference plugin has created the veth pair: cnm's name for the host's end, and its actual name.
         let mut renamed = None;
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
@@ -65,8 +65,8 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // The interface of the attachment may belong to another plugin of the list, for example to `bridge` after
-        // `loopback`.
+        // A driver without a link (`loopback`) must not check the interface's addresses: another plugin of the list,
+        // such as `bridge`, owns the interface.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -83,14 +83,14 @@ impl<D: Driver> Verbs<'_, D> {
         resources::check_all(session, &join.endpoint)?;
 
         let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
-        // The reference plugins keep their check of MAC addresses in tables of their own.
+        // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
         intents.retain(|intent| renamed.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
         firewall::use_kernel_names(session, &mut intents)?;
         firewall::check(session.kernel, owner, &intents)
     }
 }
 
-/// The interface in the sandbox has the addresses of the result.
+/// Checks that the interface in the sandbox has the addresses that prevResult lists.
 fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResult) -> Result<(), Error> {
     let mut ips = addresses_of(previous, &owner.ifname);
     ips.retain(|ip| ip.interface.is_some());
@@ -108,7 +108,8 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// The alias of a veth lists the network's foreign links. Earlier releases wrote no list, and the watcher needs it.
+/// Checks that the alias of the veth `port` lists the network's links that another program has created. The repair
+/// watcher needs that list; endpoints of earlier releases lack it.
 fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

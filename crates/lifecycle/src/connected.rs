@@ -1,15 +1,12 @@
-//! The endpoints that exist in the kernel, whichever runtime has created them, and wherever it has saved that.
+//! Lists endpoints by their links in the kernel, independently of any runtime's saved state.
 
 use std::collections::HashSet;
 
 use cni::{Code, Error};
 use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 
-/// The endpoints of one network, or of all, whose interface is in an existing network namespace. Their links say in the
-/// alias to which endpoint they belong, from the moment when it has its addresses.
-///
-/// # Errors
-/// When the kernel does not list all links.
+/// Returns the endpoints whose interface is in an existing network namespace, for one network or (`None`) for all. An
+/// endpoint is recognised by its link's alias, which ADD has set by the time it assigns the addresses.
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
     let group = network.map(network_group);
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
@@ -17,10 +14,11 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
 
     let (mut existing, mut in_sandboxes) = (HashSet::new(), Vec::new());
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // The kernel lists no links of a namespace that it is deleting, but still the other ends on the host.
+        // Record which namespaces exist. While the kernel deletes a namespace, it lists no links in it, but still lists
+        // their veth peers on the host.
         existing.insert(other.netns_id);
-        // The host's end of a veth pair belongs to another host that shares the kernel, like a node of a cluster in a
-        // container. So does the ifb of `bandwidth`.
+        // Skip host-side veths and `bandwidth`'s ifb devices: in another namespace, they belong to another host that
+        // shares the kernel, such as a cluster node in a container.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
             && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)

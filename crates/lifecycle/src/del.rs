@@ -13,10 +13,10 @@ use crate::{Ipam, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Detaches `owner`. `previous` is the result of ADD, if the runtime has kept it. The addresses are released last,
-    /// so no other container gets one that is still in use.
+    /// so no other container gets an address that is still in use.
     ///
     /// # Errors
-    /// Everything that could not be removed.
+    /// Tries every step, and reports all failures in one error.
     pub fn del(
         &self,
         kernel: &mut dyn LockableKernel,
@@ -42,7 +42,7 @@ impl<D: Driver> Verbs<'_, D> {
 
                 let network = driver.network();
                 on_host::delete(kernel, owner, &network, link.as_ref(), intents.as_deref(), &mut failures);
-                // After the port: `overlay-agent` creates missing entries of containers that have one.
+                // Delete the entries after the port: while the port exists, `overlay-agent` would create them again.
                 if let Some(bridge) = &network.bridge_entries {
                     failures.add(bridge_entries::delete(kernel, bridge, link.as_ref(), previous));
                 }
@@ -56,7 +56,8 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// The IPAM plugin, if it is called before links are deleted, and if afterwards.
+/// Returns `(Some(ipam), None)` if the IPAM plugin must be called before links are deleted, and `(None, ipam)`
+/// otherwise. Only DHCP comes first, because it sends its release through the link.
 pub(crate) fn before_and_after_link(ipam: Option<&dyn Ipam>) -> (Option<&dyn Ipam>, Option<&dyn Ipam>) {
     match ipam {
         Some(ipam) if ipam.is_dhcp() => (Some(ipam), None),
@@ -64,7 +65,7 @@ pub(crate) fn before_and_after_link(ipam: Option<&dyn Ipam>) -> (Option<&dyn Ipa
     }
 }
 
-/// Removes what a failed ADD has created. `link` is the index of its link, if that is on the host.
+/// Rolls back a failed ADD. `link` is the index of the endpoint's link on the host, if it has such a link.
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
@@ -112,7 +113,8 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// The firewall's part of an attachment whose link still exists: the alias lists its addresses. `None` if it does not.
+/// Derives an endpoint's firewall intents from the addresses in its link's alias. Returns `None` if the alias belongs
+/// to another owner or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
     if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
         return None;
@@ -124,8 +126,8 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
     intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
 }
 
-/// The firewall's part of an attachment with the addresses of `result`. `None` if `result` does not tell enough; then
-/// every rule of the owner is searched for.
+/// Derives an endpoint's firewall intents from the addresses in `result`. Returns `None` if `result` lacks a needed
+/// value; the firewall then searches all rules for the owner.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));

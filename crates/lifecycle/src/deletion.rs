@@ -6,7 +6,7 @@ use model::{Change, Kernel, Link, LinkName, Netns, leaving_group};
 
 use crate::errors::apply_all;
 
-/// Deletes links.
+/// Deletes links of the host, and ignores links that are already deleted.
 pub(crate) fn delete_links(kernel: &mut dyn Kernel, links: &[&Link]) -> Result<(), Error> {
     let changes: Vec<Change> = links.iter().map(|link| Change::DeleteLink(LinkName::Index(link.index))).collect();
     apply_all(kernel, Netns::Host, &changes, &[ENODEV])

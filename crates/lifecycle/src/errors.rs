@@ -5,24 +5,25 @@ use std::fmt::Display;
 use cni::{Code, Error};
 use model::{Change, Kernel, KernelError, Netns};
 
-/// CHECK found a difference. Codes from 100 are free for plugins; runtimes look at the text only.
+/// The error code for a difference that CHECK has found. Codes from 100 are free for plugins; runtimes read only the
+/// message.
 pub(crate) const DRIFT: Code = Code::Other(100);
 
-/// What to do if the kernel has no VLANs of bridge ports.
+/// The advice for a kernel without VLAN filtering on bridges.
 pub(crate) const NO_VLAN_FILTERING: &str =
     "it needs CONFIG_BRIDGE_VLAN_FILTERING; leave the keys out or boot another kernel";
 
-/// The error of CHECK for a difference.
+/// Returns the error of CHECK for a difference.
 pub(crate) fn drift(object: impl Display, difference: impl Display) -> Error {
     Error::new(DRIFT, format!("{object} {difference}"))
 }
 
-/// The error of CHECK for an object that does not exist.
+/// Returns the error of CHECK for an object that does not exist.
 pub(crate) fn missing(object: impl Display) -> Error {
     drift(object, "is missing")
 }
 
-/// Whether CHECK has found a difference. Other errors are returned, because they do not say whether there is one.
+/// Whether the outcome of a check is a difference ([`DRIFT`]). Any other error is passed on.
 pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     match checked {
         Ok(()) => Ok(false),
@@ -31,7 +32,7 @@ pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     }
 }
 
-/// The error of a failed ADD. If the clean-up failed, too, the details say what could not be removed.
+/// Returns the error of a failed ADD. If the clean-up failed, too, the details say what could not be removed.
 pub(crate) fn after_cleanup(cause: Error, cleanup: Result<(), Error>) -> Error {
     let Err(left) = cleanup else { return cause };
     let more = format!("and the clean-up failed: {left}");
@@ -39,8 +40,7 @@ pub(crate) fn after_cleanup(cause: Error, cleanup: Result<(), Error>) -> Error {
     cause.with_details(details)
 }
 
-/// Makes changes, and tries all of them. Errors with a number in `harmless` are none: the object is gone already, or it
-/// exists already.
+/// Applies all changes, even after one has failed. Ignores the errnos in `harmless`, such as ENODEV for a deletion.
 pub(crate) fn apply_all(
     kernel: &mut dyn Kernel,
     netns: Netns,
@@ -52,7 +52,7 @@ pub(crate) fn apply_all(
     failures.into_result()
 }
 
-/// Collects the errors of steps that are all tried.
+/// Collects errors, so that a clean-up can continue after a failed step.
 #[derive(Debug, Default)]
 pub struct Failures(Vec<Error>);
 
@@ -62,7 +62,7 @@ impl Failures {
         self.0.extend(outcome.err().map(Into::into));
     }
 
-    /// The value of a step, or the default one if it failed. Then its error is remembered.
+    /// Returns the value of a step. If the step has failed, records its error and returns the default value.
     pub(crate) fn or_default<T: Default>(&mut self, outcome: Result<T, impl Into<Error>>) -> T {
         outcome.unwrap_or_else(|error| {
             self.0.push(error.into());
@@ -70,7 +70,7 @@ impl Failures {
         })
     }
 
-    /// Remembers the errors of answers to changes, except those with a number in `harmless`.
+    /// Records the errors among the results of [`Kernel::apply`], except for the errnos in `harmless`.
     pub(crate) fn add_unless(&mut self, harmless: &[i32], answers: Vec<Result<(), KernelError>>) {
         let errors = answers.into_iter().filter_map(Result::err);
         self.0.extend(errors.filter(|error| !harmless.contains(&error.errno)).map(Error::from));
@@ -82,10 +82,10 @@ impl Failures {
         self.0.is_empty()
     }
 
-    /// The outcome of all steps.
+    /// Returns `Ok` if all steps have succeeded.
     ///
     /// # Errors
-    /// The first error. Its details list the others.
+    /// The first error. Its details list the later errors.
     pub fn into_result(self) -> Result<(), Error> {
         let mut failures = self.0.into_iter();
         let Some(mut first) = failures.next() else { return Ok(()) };

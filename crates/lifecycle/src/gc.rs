@@ -13,7 +13,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// Removes everything of the network `name` that belongs to none of the `valid` attachments.
     ///
     /// # Errors
-    /// Everything that could not be removed.
+    /// Tries every step, and reports all failures in one error.
     pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[Attachment]) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
@@ -42,7 +42,7 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// The owners of some attachments of a network.
+/// Returns the owners of some attachments of a network.
 pub(crate) fn owners_of(network: &str, attachments: &[Attachment]) -> Vec<Owner> {
     attachments.iter().map(|Attachment { container_id, ifname }| Owner::new(network, container_id, ifname)).collect()
 }

@@ -1,41 +1,26 @@
-//! The IPAM plugin as the verbs see it.
+//! The interface through which ADD, DEL and the other verbs call an IPAM plugin.
 
 use cni::{AddResult, Attachment, Error};
 
-/// An IPAM plugin that serves one call.
+/// An IPAM plugin, bound to the current CNI request. The methods pass its errors on.
 pub trait Ipam {
     /// Reserves addresses for the attachment.
-    ///
-    /// # Errors
-    /// The error of the IPAM plugin.
     fn add(&self) -> Result<AddResult, Error>;
-    /// Releases the addresses. It succeeds also if there are none.
-    ///
-    /// # Errors
-    /// The error of the IPAM plugin.
+    /// Releases the attachment's addresses. Succeeds also if none are reserved.
     fn del(&self) -> Result<(), Error>;
     /// Whether the plugin is a DHCP client. It releases the addresses through the endpoint's link, so DEL and GC must
     /// call it first.
     fn is_dhcp(&self) -> bool {
         false
     }
-    /// Reserves the recorded addresses again, and never releases one. `None` if the plugin has no such command.
+    /// Reserves the addresses in prevResult again, without releasing any. Returns `None` if the plugin has no REPAIR.
     fn repair(&self) -> Option<Result<(), Error>> {
         None
     }
     /// Checks whether the addresses are still reserved.
-    ///
-    /// # Errors
-    /// The error of the IPAM plugin.
     fn check(&self) -> Result<(), Error>;
     /// Releases the addresses of all attachments that are not `valid`.
-    ///
-    /// # Errors
-    /// The error of the IPAM plugin.
     fn gc(&self, valid: &[Attachment]) -> Result<(), Error>;
-    /// Checks whether an address is free.
-    ///
-    /// # Errors
-    /// The error of the IPAM plugin.
+    /// Checks that the plugin can assign at least one more address.
     fn status(&self) -> Result<(), Error>;
 }

@@ -5,15 +5,15 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `add`, `del`, `check`, `repair`, `gc`, `status`, `chained` | the verbs |
+//! | `verbs` | one module for each verb of a driver, and one for chained plugins |
 //! | `endpoint` | the link between a sandbox and its network |
 //! | `network` | what endpoints share, and when it is deleted |
 //! | `recorded` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | one module for each kind of resource: create and compare |
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
-//! | `session` | the kernel during one call |
+//! | `session` | caches links and batches changes during one call |
 //! | `stale_rules` | firewall rules whose endpoints do not exist |
-//! | `upgrade` | networks of the releases 6580995 and 1d1cf5d |
+//! | `upgrade` | networks of 0.1.0-alpha and 0.1.0-beta |
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-//! What the endpoints of a network share on this host, and when it is deleted.
+//! Deletes the objects that a network's endpoints share on this host.
 //!
-//! Shared firewall rules are deleted with the last endpoint. Links are deleted with it, too, or when GC finds no valid
-//! attachment, as the network's [`LinkLifetime`] says.
+//! Shared firewall rules are deleted with the last endpoint. Links are deleted with the last endpoint, too, or when GC
+//! finds no valid attachment, as the network's [`LinkLifetime`] says.
 
 use cni::Error;
 use model::{
@@ -13,11 +13,11 @@ use crate::deletion::delete_links;
 use crate::errors::Failures;
 use crate::resources::{parent, rule, unreachable};
 
-/// Deletes what the endpoints of a network share if there is none left.
+/// Deletes a network's shared objects if it has no endpoint left on this host.
 ///
-/// Every DEL moves its link to another group before it looks for other endpoints. So if two leave at the same time, at
-/// least one of them finds no other. An ADD at the same time is either found here, or it gets the lock later and finds
-/// that shared objects are missing.
+/// Every DEL moves its link to another group before it looks for other endpoints. So of two concurrent DELs for the
+/// last endpoints, at least one finds the network empty. A concurrent ADD is either found here, or it gets the lock
+/// later and finds that shared objects are missing.
 pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, network: &Network) -> Result<(), Error> {
     if has_endpoint(kernel, name, &network.endpoint_links)? {
         return Ok(());
@@ -38,7 +38,7 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // They share nothing, so they are not looked for.
+        // Such a network has no shared objects to delete, so skip the search.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
@@ -74,7 +74,7 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
     failures.into_result()
 }
 
-/// Deletes everything that we have created for the network, also links that its configuration no longer names. If an
+/// Deletes everything that cnm has created for the network, also links that its configuration no longer names. If an
 /// endpoint is left on a bridge that the configuration named before, nothing is deleted.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     let (group, is_created) = (network_group(name), created_for(name));
@@ -92,7 +92,7 @@ fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     failures.into_result()
 }
 
-/// Deletes the links that we have created for the network and that nothing uses, the last created first.
+/// Deletes the links that cnm has created for the network and that nothing uses, the last created first.
 pub(crate) fn delete_unused_links(
     kernel: &mut dyn Kernel,
     name: &str,
@@ -108,8 +108,8 @@ pub(crate) fn delete_unused_links(
     failures.into_result()
 }
 
-/// Deletes links of a network whose endpoints are in the sandboxes: all that we have created for it, then parents that
-/// nothing uses any more. A parent may have been created for another network.
+/// Deletes links of a network whose endpoints are in the sandboxes: all links that cnm has created for the network,
+/// then parents that nothing uses any more. A parent may have been created for another network.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
     let (links, is_created) = (kernel.links(Netns::Host, 0)?, created_for(name));
     let is_named = |link: &Link| {
@@ -128,19 +128,19 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     failures.into_result()
 }
 
-/// Deletes the ports of a link that the network's endpoints shared, then the link itself, if we have created it for the
-/// network and it has no other ports. Only bridges have ports.
+/// Deletes the network's shared ports of `link`, such as a bridge's VXLAN device. Then deletes `link` itself, if cnm
+/// has created it for the network and it has no other ports.
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
     ports.retain(|port| port.group != leaving_group(name));
     let (shared, others): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.group == shared_group(name));
-    // Without the bridge, a shared port that could not be deleted would not be found again.
+    // Keep the bridge if this fails: the next attempt finds the ports through the bridge.
     delete_links(kernel, &shared)?;
     if others.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
 }
 
-/// A predicate for the links that cnm has created for the network. Their group says so from the beginning. The alias is
-/// missing if the process was killed before it could set it.
+/// Returns a predicate for the links that cnm has created for the network. They are recognised by their alias, or by
+/// their link group if the process was killed before it set the alias.
 pub(crate) fn created_for(network: &str) -> impl Fn(&Link) -> bool + use<> {
     let (alias, group) = (Owner::network_alias(network), shared_group(network));
     move |link| link.alias == alias || (link.alias.is_empty() && link.group == group)

@@ -3,7 +3,7 @@
 use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
-/// The result of ADD, which a driver that creates a link needs.
+/// Returns prevResult. Fails if it is missing, unless the driver creates no link.
 pub(crate) fn required_result<D: Driver>(
     driver: &D,
     owner: &Owner,
@@ -17,8 +17,8 @@ pub(crate) fn required_result<D: Driver>(
     }
 }
 
-/// The interface of `owner` in the result of ADD. Fails if it was in another sandbox, or if the sandbox does not exist
-/// any more.
+/// Returns the interface of `owner` in prevResult. Fails if prevResult names another sandbox, or if the sandbox does
+/// not exist any more.
 pub(crate) fn recorded_interface<'a, D: Driver>(
     kernel: &dyn Kernel,
     owner: &Owner,
@@ -37,17 +37,17 @@ pub(crate) fn recorded_interface<'a, D: Driver>(
     }
 }
 
-/// The interface of `owner` in a result of ADD.
+/// Returns the interface of `owner` in a result of ADD.
 pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, owner: &Owner) -> Option<&'a Interface> {
     result.interfaces.iter().find(|link| link.name == owner.ifname && !link.sandbox.is_empty())
 }
 
-/// The MAC address that an interface had after ADD.
+/// Returns the MAC address that an interface had after ADD.
 pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
     interface?.mac.parse().ok()
 }
 
-/// Changes the name of the endpoint's link on the host in its resources: the reference plugins give it another one.
+/// Replaces the name of the host's veth in an endpoint's resources, for a veth that the reference plugins have named.
 pub(crate) fn rename_link(resources: &mut [Resource], from: &str, to: &str) {
     for resource in resources {
         if let Resource::Port { link, .. }

@@ -21,8 +21,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// result of ADD.
     ///
     /// # Errors
-    /// What cannot be restored. If the endpoint's link does not exist any more, nothing was changed: that needs a new
-    /// ADD.
+    /// Fails if an object cannot be restored. A deleted endpoint link needs a new ADD; nothing is changed in that case.
     pub fn repair(
         &self,
         kernel: &mut dyn LockableKernel,
@@ -43,7 +42,8 @@ impl<D: Driver> Verbs<'_, D> {
             Some(ipam) => Ok(restore_lease(ipam)?),
             None => Ok(()),
         };
-        // Without a lease, the sandbox must not get the address. The way to the server may be what needs the repair.
+        // Without a DHCP lease, the sandbox must not get the address. Still repair the host: the path to the DHCP
+        // server may be what is broken.
         let scope = if leased.is_ok() { scope } else { Scope::Host };
         scope.limit(&mut endpoint.resources);
         scope.limit(&mut join.endpoint);
@@ -53,7 +53,7 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// An attachment that should exist.
+/// The description of the attachment that REPAIR restores.
 struct Attached<'a> {
     owner: &'a Owner,
     endpoint: &'a Endpoint,
@@ -67,7 +67,7 @@ struct Attached<'a> {
 }
 
 impl Attached<'_> {
-    /// Restores everything in the order of ADD. `alias` is that of the endpoint's link.
+    /// Restores the network and the endpoint, in the same order as ADD. `alias` is the endpoint link's current alias.
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
         let Self { owner, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
@@ -88,7 +88,7 @@ impl Attached<'_> {
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
             rename_link(&mut link_resources, &link.name, &port);
             rename_link(&mut lease_resources, &link.name, &port);
-            // The reference plugins keep their check of MAC addresses in tables of their own.
+            // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
             intents.retain(|intent| port == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
@@ -103,8 +103,8 @@ impl Attached<'_> {
         resources::repair_all(session, &lease_resources)
     }
 
-    /// The endpoint's link, if the driver has one. Fails if it is missing, if a DEL has begun to delete it, or if the
-    /// sandbox is that of another container.
+    /// Returns the endpoint's link, if the driver has one. Fails if it is missing, if a DEL has begun to delete it, or
+    /// if the sandbox belongs to another container.
     fn find(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
         let Some(spec) = &self.endpoint.link else { return Ok(None) };
         let mut state = CallState::default();
@@ -131,7 +131,8 @@ impl Attached<'_> {
         Ok(Some(link))
     }
 
-    /// Lets bridges that have to be created again have the MAC address of the result: the containers remember it.
+    /// Sets the MAC address of missing bridges in `network` from prevResult, so that the containers' neighbour caches
+    /// stay valid when the bridges are created again.
     fn keep_bridge_macs(&self, session: &mut Session<'_>, network: &mut Network) -> Result<(), Error> {
         for resource in &mut network.resources {
             if let SharedResource::Link(spec) = resource

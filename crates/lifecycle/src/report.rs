@@ -1,4 +1,4 @@
-//! The result of ADD.
+//! Completes the result of ADD with values from the kernel.
 
 use cni::{AddResult, Error, Interface, Ip};
 use model::{ExistingLinks, Join, Link, Netns};
@@ -31,7 +31,7 @@ pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> 
 }
 
 fn describe(interface: &mut Interface, link: &Link) {
-    // The configuration may have an alternative name.
+    // Report the link's primary name: the configuration may have used an altname.
     interface.name.clone_from(&link.name);
     interface.mac = link.mac.map(|mac| mac.to_string()).unwrap_or_default();
     interface.mtu = link.mtu;

@@ -9,8 +9,8 @@ pub enum Scope {
     All,
     /// Only the host. A container may have changed its interfaces and routes on purpose, for example for a VPN.
     Host,
-    /// Only the link, its addresses and the published ports, for the CHECK of Nomad. It ends a container whose CHECK
-    /// fails, and compares with the configuration that it has now.
+    /// Only the link, its addresses and the published ports. For Nomad, which kills a container whose CHECK fails, and
+    /// passes the current configuration even if it has changed since ADD.
     Essentials,
 }
 
@@ -45,7 +45,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // They have tables of their own in the sandbox, which only a flush of its firewall deletes.
+        // These resources count as the host's although they have firewall tables in the sandbox: a container loses the
+        // tables only as a side effect of flushing its rule set.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -1,5 +1,4 @@
-//! The kernel during one call of a plugin: links that were seen once are not looked up again, and independent changes
-//! are sent together.
+//! Access to the kernel during one call of a plugin. Caches links, and sends independent changes in one batch.
 
 use cni::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
@@ -7,7 +6,7 @@ use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac
 
 use crate::advice::explain;
 
-/// What one call has learnt of the kernel, and changes that wait to be sent.
+/// The link cache and the queued changes of one call of a plugin.
 #[derive(Debug, Default)]
 pub(crate) struct CallState {
     links: Vec<CachedLink>,
@@ -22,7 +21,7 @@ struct CachedLink {
     created: bool,
 }
 
-/// The kernel and the state of the call.
+/// Access to the kernel through the link cache and the change queue of a [`CallState`].
 pub(crate) struct Session<'kernel> {
     pub(crate) kernel: &'kernel mut dyn Kernel,
     state: &'kernel mut CallState,
@@ -55,7 +54,7 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// A link by its name. The kernel is asked the first time only.
+    /// Looks up a link by name, first in the cache and then in the kernel.
     pub(crate) fn link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         if let Some(link) = self.cached_link(netns, name) {
             return Ok(Some(link.clone()));
@@ -73,8 +72,8 @@ impl<'kernel> Session<'kernel> {
         Some(&cached.link)
     }
 
-    /// A link for the result of ADD. A bridge that we have not created is looked up again, because it may have taken
-    /// the MAC address of its new port.
+    /// Looks up a link for the result of ADD. A bridge that cnm has not created is looked up again, because it may have
+    /// taken the MAC address of its new port.
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })
@@ -86,7 +85,7 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// The index of a link that must exist.
+    /// Returns the index of a link. Fails if the link does not exist.
     pub(crate) fn index(&mut self, netns: Netns, name: &str) -> Result<u32, Error> {
         if let Some(link) = self.cached_link(netns, name) {
             return Ok(link.index);
@@ -96,12 +95,12 @@ impl<'kernel> Session<'kernel> {
             .ok_or_else(|| Error::internal(format!("look up {name} {netns}: there is no such link")))
     }
 
-    /// Forgets all links and queued changes. Used when the kernel says that a link was deleted meanwhile.
+    /// Clears the link cache and discards queued changes. Call it when links may have changed or been deleted.
     pub(crate) fn forget(&mut self) {
         *self.state = CallState::default();
     }
 
-    /// Changes the MAC address of a link in the sandbox, together with the next changes.
+    /// Queues a change of a sandbox link's MAC address, and updates the cache.
     pub(crate) fn set_mac(&mut self, name: &str, mac: Mac) -> Result<(), Error> {
         let index = self.index(Netns::Sandbox, name)?;
         self.queue(Netns::Sandbox, Change::Mac(LinkName::Index(index), mac));
@@ -113,7 +112,7 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Queues a change that makes `link` a port of the bridge in `spec`, if it has one and the link is no port of it.
+    /// Queues a change that attaches `link` to the bridge in `spec.master`, unless it is already attached.
     pub(crate) fn restore_master(&mut self, link: &Link, spec: &LinkSpec) -> Result<(), Error> {
         let Some(bridge) = &spec.master else { return Ok(()) };
         let bridge = self.index(Netns::Host, bridge)?;
@@ -155,7 +154,7 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// The link whose address or state a change is about, if this call has seen it.
+    /// Returns the cached link that an `AddAddress` or `Up` change refers to.
     pub(crate) fn link_of(&self, netns: Netns, change: &Change) -> Option<&Link> {
         let (Change::AddAddress(LinkName::Index(index), _) | Change::Up(LinkName::Index(index), _)) = change else {
             return None;
@@ -164,7 +163,7 @@ impl<'kernel> Session<'kernel> {
         Some(&cached.link)
     }
 
-    /// Sends one change at once.
+    /// Applies one change immediately, bypassing the queue.
     pub(crate) fn apply(&mut self, netns: Netns, change: Change) -> Result<(), KernelError> {
         self.kernel.apply(netns, &[change]).into_iter().next().unwrap_or(Ok(()))
     }
@@ -177,7 +176,7 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Writes a sysctl. If `/proc/sys` is read-only, it may have the value already, or ADD does without it.
+    /// Writes a sysctl. A read-only `/proc/sys` is no error if the sysctl already has the value, or is dispensable.
     pub(crate) fn write_sysctl(&mut self, sysctl: &Sysctl) -> Result<(), Error> {
         match self.kernel.set_sysctl(sysctl.netns, &sysctl.key, &sysctl.value) {
             Err(error) if error.errno == ENOENT && sysctl.optional => Ok(()),
@@ -195,8 +194,9 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Whether ADD can do without a sysctl. Those of the host may protect it from the containers, except without IPv6,
-    /// and except `accept_dad`, which only makes the first connection faster.
+    /// Whether ADD may skip a sysctl that it cannot write. Optional sysctls of the sandbox may be skipped. Optional
+    /// sysctls of the host may protect it from containers, so they are skipped only if the link has IPv6 disabled. The
+    /// exception is `accept_dad`, which only speeds up the first connection.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         let Some((directory, name)) = sysctl.key.rsplit_once('/').filter(|_| sysctl.optional) else { return Ok(false) };
         if sysctl.netns == Netns::Sandbox || name == "accept_dad" {

@@ -1,7 +1,7 @@
 //! Firewall rules whose endpoints do not exist, for example after they were loaded from a saved file.
 //!
-//! The links of cnm say which of its endpoints exist. The endpoint of another project's driver has no mark, so it is
-//! taken to exist as long as the host has a link that could be it.
+//! cnm recognises its endpoints by the marks (group and alias) on their links. An endpoint of another project's driver
+//! has no mark, so it is assumed to exist as long as the host has a link that could belong to it.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -17,32 +17,23 @@ use crate::errors::Failures;
 /// When rules that are not [traceable](RuleOwner::is_traceable) count as stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untraceable {
-    /// If they lead to a bridge of the host, in a network that has links of cnm.
+    /// Only if the rules lead to a bridge of the host, and cnm has created links for their network.
     OfOwnNetworks,
-    /// Also elsewhere, because some rules are in the way of an ADD.
+    /// In any network. Used when existing rules conflict with an ADD.
     All,
 }
 
-/// The users of stale rules.
-///
-/// # Errors
-/// When the rules or the links cannot be read.
+/// Returns the owners of stale firewall rules.
 pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleOwnerId>, Error> {
     find(kernel, Untraceable::OfOwnNetworks)
 }
 
-/// Deletes stale rules, and returns their users.
-///
-/// # Errors
-/// When the rules or the links cannot be read, or a rule cannot be deleted.
+/// Deletes stale firewall rules, and returns their owners.
 pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwnerId>, Error> {
     delete(kernel, Untraceable::OfOwnNetworks)
 }
 
-/// Deletes the stale rules of the selected users, and returns these users.
-///
-/// # Errors
-/// When the rules or the links cannot be read, or a rule cannot be deleted.
+/// Deletes the stale firewall rules of the selected owners, and returns these owners.
 pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
@@ -63,7 +54,8 @@ fn delete_selected(
         return Ok(Vec::new());
     }
 
-    // ADD creates its link first, and its rules under the host lock. So it is either seen, or comes later.
+    // Search again under the lock. A concurrent ADD creates its link first and its rules under the lock, so its rules
+    // are never seen without its link.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let mut stale = find(lock.kernel(), untraceable)?;
     stale.retain(is_selected);
@@ -84,7 +76,7 @@ fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwn
     links.iter().for_each(|link| marks.add(link));
     users.retain(|user| !marks.has(&user.id));
 
-    // A user is listed once for each port and address. One that may exist keeps all its rules.
+    // An owner is listed once for each port and address. Its rules are stale only if all its entries are stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
     for user in users {
         let device = find_device(kernel, &links, &user)?;
@@ -98,7 +90,8 @@ fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwn
         return Ok(Vec::new());
     }
 
-    // A macvlan or the like is only in its sandbox. Veths and ifbs there belong to another host that shares the kernel.
+    // Search the sandboxes, too: a macvlan or ipvlan has no link on the host. Skip veth, ifb and VXLAN devices, whose
+    // marks belong to another host that shares the kernel.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);
@@ -109,7 +102,7 @@ fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwn
     Ok(stale)
 }
 
-/// What the marks on links say.
+/// The endpoints and networks that exist according to the groups and aliases of links.
 #[derive(Default)]
 struct Marks {
     tags: HashSet<OwnerTag>,
@@ -133,7 +126,7 @@ impl Marks {
         }
     }
 
-    /// Whether a link has the mark of a user.
+    /// Whether any link is marked as belonging to the rule owner `id`.
     fn has(&self, id: &RuleOwnerId) -> bool {
         match id {
             RuleOwnerId::Network(name) => {
@@ -149,7 +142,7 @@ impl Marks {
         }
     }
 
-    /// Whether cnm has created a link for the user's network.
+    /// Whether cnm has created a link for the rule owner's network.
     fn has_network_of(&self, id: &RuleOwnerId) -> bool {
         id.network().is_some_and(|name| {
             [network_group(name), shared_group(name)].iter().any(|group| self.groups.contains(group))
@@ -157,10 +150,10 @@ impl Marks {
     }
 }
 
-/// The link of the host behind which a user's rules expect it.
+/// Returns the host link through which the owner's rules expect to reach its container.
 fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleOwner) -> Result<Option<&'a Link>, Error> {
     Ok(match (&user.id, &user.device, user.address) {
-        // Only the drivers of cnm share rules, and their links have marks.
+        // Only cnm's drivers create shared rules, and they mark their links. So the marks alone decide.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
         (_, None, Some(address)) => {
@@ -170,7 +163,7 @@ fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleOwner)
     })
 }
 
-/// Whether a user whose mark no link has may be behind a device nevertheless.
+/// Whether a rule owner's container may be attached to `device`, although no link has the owner's mark.
 fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
@@ -196,7 +189,7 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
                         || port.alias.contains("[?]")
                 })
         }
-        // A plugin like Multus calls the driver with another name of the network than the chained plugins get.
+        // Ignore the network's name: Multus passes different names to the driver and to the chained plugins.
         (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
             OwnerTag::read(alias).is_none_or(|one| one.endpoint == tag.endpoint)
         }
@@ -214,7 +207,8 @@ fn may_be_foreign_endpoint(port: &Link) -> bool {
     !is_own && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
 }
 
-/// The index of the link by which the host reaches an address without a default route, or would if the link were up.
+/// Returns the index of the link by which the host reaches an address without a default route, or would if the link
+/// were up.
 fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>, Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address)? {
         let defaults = if route.gateway.is_some() { kernel.default_routes(Netns::Host)? } else { Vec::new() };

@@ -20,10 +20,10 @@ use crate::{Ipam, Verbs};
 /// Which problems STATUS reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problems {
-    /// Those that would make every ADD fail. Runtimes get no others: after an error, containerd reports the whole node
-    /// as not ready, and Nomad skips DEL.
+    /// Only problems that would make every ADD fail. Runtimes get only these problems: after an error, containerd
+    /// reports the whole node as not ready, and Nomad skips DEL.
     OfAdd,
-    /// Those that would make the next ADD fail, and those that limit the connectivity of containers (code 51).
+    /// Problems that would make the next ADD fail, and problems that limit the connectivity of containers (code 51).
     All,
 }
 
@@ -45,12 +45,12 @@ impl<D: Driver> Verbs<'_, D> {
 /// Checks whether the host has what a driver or a chained plugin needs.
 ///
 /// # Errors
-/// The codes of `STATUS`.
+/// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
 pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems) -> Result<(), Error> {
     needs.into_iter().try_for_each(|need| report(problems, check_need(kernel, need)))
 }
 
-/// The result of a check, without an error that is not to be reported.
+/// Passes on the result of a check, but drops a connectivity error (code 51) unless `problems` asks for it.
 fn report(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
     match checked {
         Err(error) if error.code == Code::LimitedConnectivity && problems == Problems::OfAdd => Ok(()),
@@ -77,22 +77,23 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     }
 }
 
-/// The error for something of the host that ADD cannot use.
+/// Returns an error with code 50, which means that ADD would fail.
 fn unusable(reason: impl ToString) -> Error {
     Error::new(Code::NotAvailable, reason.to_string())
 }
 
-/// Says with the code of an error that ADD would fail.
+/// Sets an error's code to 50, which means that ADD would fail.
 fn not_available(error: Error) -> Error {
     Error { code: Code::NotAvailable, ..error }
 }
 
-/// Says with the code of an error that ADD succeeds nevertheless, at least for most containers.
+/// Sets an error's code to 51: connectivity is limited, but ADD succeeds for most containers.
 fn limited(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
 
-/// Checks whether a link of the host can have these addresses. ADD does not check those that it has already.
+/// Checks the addresses of a host link for conflicts. If the link already has the address, a conflict only limits
+/// connectivity, because ADD does not check that address again.
 fn check_addresses(kernel: &mut dyn Kernel, name: &str, addresses: Vec<IpNet>) -> Result<(), Error> {
     let existing = match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? {
         Some(link) => kernel.addresses(Netns::Host, link.index)?,
@@ -119,7 +120,7 @@ fn check_bridge(kernel: &mut dyn Kernel, name: &str, vlan_filtering: bool) -> Re
     }
 }
 
-/// Checks whether the module `br_netfilter` is loaded, which has this sysctl.
+/// Checks that the module `br_netfilter` is loaded, by looking for one of its sysctls.
 fn check_bridge_netfilter(kernel: &mut dyn Kernel) -> Result<(), Error> {
     if kernel.sysctl(Netns::Host, "net/bridge/bridge-nf-call-iptables")?.is_some() {
         return Ok(());
@@ -129,7 +130,7 @@ fn check_bridge_netfilter(kernel: &mut dyn Kernel) -> Result<(), Error> {
         .with_details("run on the host: modprobe br_netfilter; echo br_netfilter >/etc/modules-load.d/cnm.conf"))
 }
 
-/// Checks whether the kernel can create the links that ADD creates: those of the network, and that of an endpoint.
+/// Checks that the kernel can create the network's shared links and an endpoint's link.
 fn check_links(
     kernel: &mut dyn Kernel,
     network: &Network,
@@ -146,7 +147,7 @@ fn check_links(
     for resource in &network.resources {
         // STATUS is called without a sandbox, so parents in a sandbox cannot be checked.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
-            // In mode passthru, a network with one container is full, which is not broken.
+            // A passthru macvlan network is full with one container. Do not report that to runtimes as a failure.
             let is_passthru =
                 |link: &LinkSpec| matches!(link.kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
@@ -195,7 +196,7 @@ fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
     })
 }
 
-/// The error for a parent that is down. ADD succeeds, but the containers are cut off.
+/// Fails with code 51 if the parent is down: ADD succeeds, but the containers are cut off.
 fn refuse_down(parent: &Link) -> Result<(), Error> {
     let name = &parent.name;
     if parent.up {
@@ -229,7 +230,8 @@ fn check_kernel_features(
     Err(Error::new(Code::NotAvailable, format!("the running kernel lacks {}", names.join(", "))).with_details(advice))
 }
 
-/// Checks whether the kernel has VLANs of bridge ports. It refuses to list them if not; link 0 has none.
+/// Checks that the kernel supports VLAN filtering on bridges. Without it, listing VLANs fails with EOPNOTSUPP, even for
+/// the unused link index 0.
 fn check_vlan_filtering(kernel: &mut dyn Kernel) -> Result<(), Error> {
     match kernel.vlans(Netns::Host, 0) {
         Err(error) if error.errno == EOPNOTSUPP => {

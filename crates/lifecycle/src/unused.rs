@@ -7,20 +7,14 @@ use crate::deletion::delete_links;
 use crate::network::created_for;
 use crate::resources::{rule, unreachable};
 
-/// The networks for which links of the host were created. A network is listed once for each link.
-///
-/// # Errors
-/// When the kernel does not list the links.
+/// Returns the networks for which links of the host were created. A network is listed once for each link.
 pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error> {
     let links = kernel.links(Netns::Host, 0)?;
     Ok(links.iter().filter_map(|link| Owner::network_of_alias(&link.alias)).map(str::to_owned).collect())
 }
 
-/// The links of the host that were created for a network. Empty if the network has an endpoint on this host, or if
-/// something else uses one of the links.
-///
-/// # Errors
-/// When the kernel does not list the links.
+/// Returns the links of the host that were created for a network. Empty if the network has an endpoint on this host, or
+/// if something else uses one of the links.
 pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let created = kernel.select_links(&created_for(network))?;
     if created.is_empty() {
@@ -44,11 +38,8 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     Ok(if used { Vec::new() } else { created })
 }
 
-/// Deletes what [`unused_links`] lists, and returns it. The network's routing rules and routes of last resort are
+/// Deletes and returns the links that [`unused_links`] lists. The network's routing rules and routes of last resort are
 /// deleted with the links.
-///
-/// # Errors
-/// When a link cannot be deleted.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
     // An ADD of an overlay or macvlan network holds this lock until its endpoint can be seen.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
@@ -62,7 +53,7 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
 fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {
-        // DEL of the last endpoint has kept them if the network stays without one.
+        // A network that exists without containers still has its shared rules after the last DEL.
         kernel.firewall().remove_shared(network)?;
         rule::delete_all(kernel, network)?;
         unreachable::delete_all(kernel, network)?;

@@ -1,9 +1,10 @@
-//! What CHECK accepts of the networks that the releases 6580995 and 1d1cf5d have created.
+//! Lets CHECK accept networks that 0.1.0-alpha and 0.1.0-beta have created.
 
 use cni::Error;
 use model::{Kernel, SharedResource};
 
-/// Removes the routing rules and the routes of last resort from the resources of such a network, which may lack them.
+/// Removes the routing rules and `unreachable` routes from `resources` if 0.1.0-alpha or 0.1.0-beta has created the
+/// network, which may then lack them.
 pub(crate) fn omit_later_resources(
     kernel: &mut dyn Kernel,
     network: &str,

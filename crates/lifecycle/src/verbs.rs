@@ -13,20 +13,20 @@ pub struct Verbs<'a, D> {
 }
 
 impl<'a, D> Verbs<'a, D> {
-    /// The verbs of `driver`. `ipam` is `None` if the network has no addresses.
+    /// Creates the verbs of `driver`. `ipam` is `None` if the network has no addresses.
     #[must_use]
     pub const fn new(driver: &'a D, ipam: Option<&'a dyn Ipam>) -> Self {
         Self { driver, ipam, request: None, scope: Scope::All }
     }
 
     /// Lets the request decide whether a default route may replace the container's gateway
-    /// ([`model::configuration::may_replace_gateway`]). Without one, the first network stays the gateway.
+    /// ([`model::configuration::may_replace_gateway`]). Without a request, the first network stays the gateway.
     #[must_use]
     pub const fn with_request(self, request: &'a Request) -> Self {
         Self { request: Some(request), ..self }
     }
 
-    /// Limits CHECK and REPAIR.
+    /// Limits what CHECK compares and REPAIR restores.
     #[must_use]
     pub const fn with_scope(self, scope: Scope) -> Self {
         Self { scope, ..self }

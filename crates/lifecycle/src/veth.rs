@@ -1,13 +1,13 @@
-//! The other end of a veth pair.
+//! Finds the host's end of a veth pair from its end in the sandbox.
 
 use cni::Error;
 use model::{Kernel, Link, LinkKind, LinkName, Netns};
 
-/// The host's end of a veth pair whose other end is `inner`, a link of the sandbox. `None` if `inner` is no veth, or
-/// its other end is not on the host.
+/// Returns the host's end of a veth pair whose other end is `inner`, a link of the sandbox. `None` if `inner` is no
+/// veth, or its other end is not on the host.
 ///
-/// The indices alone do not prove that two links are a pair: root in a container can choose the index of its interface
-/// and that of the other end. So the kernel must also say that the other end of the host's link is in this sandbox.
+/// The indices alone do not prove that two links are a pair: root in a container can choose the index of both ends of a
+/// veth pair. So the kernel must also say that the other end of the host's link is in this sandbox.
 pub(crate) fn host_end(kernel: &mut dyn Kernel, inner: &Link) -> Result<Option<Link>, Error> {
     if inner.kind != LinkKind::Veth {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Endpoints whose link is in the sandbox only. On the host they have at most routes.
 //!
-//! The host finds such a link through the id that it has for the sandbox's namespace. The link has the network's group
-//! from the beginning. Its alias says which endpoint it belongs to, and is set by the next message.
+//! The host finds such a link through the netns ID of the sandbox. The link is created in the network's link group. A
+//! second netlink message then sets the alias, which identifies the endpoint.
 
 use std::collections::HashSet;
 
@@ -18,13 +18,14 @@ use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
 
-/// Says in the alias of a new link which endpoint it belongs to.
+/// Writes the owner into the alias of a new link. Deletes the link if that fails.
 pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
     let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), owner.alias(&[])));
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
 }
 
-/// Deletes an endpoint: its link, its routes on the host, and what the network's endpoints share if it was the last.
+/// Deletes an endpoint's link and its routes on the host. With the last endpoint, also deletes the network's shared
+/// objects.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -102,7 +103,7 @@ fn delete_others(kernel: &mut dyn Kernel, kind: &str, is_garbage: &dyn Fn(&Link)
     apply_all(kernel, Netns::Host, &changes, &[ENODEV])
 }
 
-/// Deletes the host's routes to endpoints whose metric `is_garbage`.
+/// Deletes the host's routes to endpoints. `is_garbage` selects them by their metric, which identifies the endpoint.
 fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn(u32) -> bool) -> Result<(), Error> {
     let Some(name) = &network.access_link else { return Ok(()) };
     let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(()) };
@@ -139,8 +140,8 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Compares the endpoint's link with its description, and its MAC address with the one in `inner`, the interface of
-/// prevResult. Links that the reference plugins created have no alias.
+/// Compares the endpoint's link with its description, and its MAC address with the address in `inner`, the sandbox
+/// interface in prevResult. Links that the reference plugins created have no alias.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
@@ -149,7 +150,7 @@ pub(crate) fn check(
     scope: Scope,
 ) -> Result<(), Error> {
     let object = format!("{} {} in the sandbox", spec.kind.name(), spec.name);
-    // The kernel deletes it with its parent on the host, so its existence is in every scope.
+    // Even `Scope::Host` checks that the link exists: deleting its parent on the host deletes the link, too.
     let link = find_described(session, spec)?;
     if scope == Scope::Host {
         return Ok(());
@@ -171,7 +172,7 @@ pub(crate) fn check(
     check_mac(&object, &link, inner)
 }
 
-/// The endpoint's link, by its name.
+/// Looks up the endpoint's link in the sandbox by name. Fails if the link is missing.
 pub(crate) fn find_described(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Link, Error> {
     let link = session.link(Netns::Sandbox, &spec.name)?;
     link.ok_or_else(|| missing(format!("{} {} in the sandbox", spec.kind.name(), spec.name)))

@@ -1,7 +1,7 @@
 //! The link that connects a sandbox with its network.
 //!
-//! It is on the host and has its other end in the sandbox ([`on_host`]), or it is in the sandbox only ([`in_sandbox`]),
-//! or it is a link of the host that is moved into the sandbox ([`moved`]).
+//! There are three kinds: a veth pair with one end on the host ([`on_host`]), a link that is only in the sandbox
+//! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
 
 pub(crate) mod in_sandbox;
 pub(crate) mod moved;
@@ -20,12 +20,12 @@ use crate::recorded::recorded_mac;
 use crate::resources::{self, link_errors};
 use crate::session::{CallState, Session};
 
-/// Whether the link is one of the host that ADD moves into the sandbox.
+/// Whether the link is an existing host link that ADD moves into the sandbox.
 pub(crate) const fn is_moved(link: &LinkSpec) -> bool {
     matches!(link.kind, LinkKind::Moved { .. })
 }
 
-/// How often ADD creates a bridge that GC deletes before the endpoint is its port.
+/// How often ADD tries to create the endpoint's link. A concurrent GC may delete the bridge before it has a port.
 const TRIES: usize = 3;
 
 /// Creates what is missing of the network, and the endpoint's link. Returns the index of the link if it is on the host.
@@ -54,7 +54,7 @@ pub(crate) fn create(
     drop(lock);
     match network.lifetime {
         LinkLifetime::UntilGc => outcome,
-        // The network may have been created for this endpoint.
+        // On failure, delete the network's links again if no other endpoint uses them.
         LinkLifetime::UntilLastEndpoint => {
             outcome.map_err(|cause| after_cleanup(cause, delete_if_unused(kernel, &owner.network, network)))
         }
@@ -75,7 +75,7 @@ fn create_link(
         let mut spec = link.clone();
         // A VLAN interface has the MAC address of its parent.
         if spec.mac.is_none() && !matches!(spec.kind, LinkKind::Vlan { .. }) {
-            // udev changes random MAC addresses that the kernel chose, but not ours.
+            // Set a random MAC address explicitly: udev would replace an address that the kernel chose.
             spec.mac = Some(session.kernel.random_mac());
         }
         if spec.requested_in() != spec.netns {
@@ -99,23 +99,23 @@ fn create_link(
     }
 }
 
-/// Remembers both ends of the new link.
+/// Adds a new link, and its veth peer if it has one, to the session's cache.
 fn remember(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
     let CreatedLink { index, peer_index, .. } = created;
     let Some(peer) = &spec.peer else {
-        // The kernel may have chosen them: a macvlan in mode passthru has the MAC address of its parent.
+        // Use the MAC address and MTU that the kernel reports: a passthru macvlan gets its parent's MAC address.
         let CreatedLink { mac, mtu, .. } = created;
         return session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac, mtu, ..Link::default() });
     };
 
-    // The MTU of a veth pair that the kernel chose is known when it is up.
+    // Without a configured MTU, cache 0. ADD fills in the kernel's default when the port has come up.
     let mtu = spec.mtu.unwrap_or_default();
     session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac: spec.mac, mtu, ..Link::default() });
     let link = Link { index: peer_index, name: peer.name.clone(), mac: peer.mac, mtu, ..Link::default() };
     session.add_created(peer.netns, link);
 }
 
-/// Compares the MAC address of the link in the sandbox with that of `interface`, the interface of prevResult.
+/// Checks that the link in the sandbox has the MAC address that prevResult records in `interface`.
 fn check_mac(object: &str, link: &Link, interface: Option<&Interface>) -> Result<(), Error> {
     match (recorded_mac(interface), link.mac) {
         (Some(recorded), Some(actual)) if recorded != actual => {
@@ -131,7 +131,7 @@ fn bridge_is_full(spec: &LinkSpec) -> Error {
         .with_details("attach further containers to a network on another bridge")
 }
 
-/// The parent has another interface for the VLAN: on the host, or in a sandbox.
+/// Returns the error for a VLAN ID that another interface on the same parent has, on the host or in a sandbox.
 fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) -> Error {
     let Some(parent) = &spec.parent else { return Error::from(error) };
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
@@ -156,7 +156,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     )
 }
 
-/// Says which of the names is taken, and by what.
+/// Turns EEXIST from creating an endpoint's link into an error that says which name or VLAN ID is taken.
 fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: KernelError) -> Error {
     let advice = format!("the sandbox has an interface {} already; choose another CNI_IFNAME", owner.ifname);
     match session.kernel.link(spec.netns, &LinkName::Name(spec.name.clone())) {

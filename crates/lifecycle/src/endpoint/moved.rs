@@ -1,8 +1,9 @@
-//! Endpoints whose link is one of the host, for example a network card: ADD moves it into the sandbox, and DEL gives it
-//! back.
+//! Endpoints whose link is an existing host link, for example a network card: ADD moves it into the sandbox, and DEL
+//! gives it back.
 //!
-//! The alias of the link has its owner and what it was like on the host. It is set first and removed last, so DEL and
-//! GC find the link after a kill, and after the kernel has moved it back because the sandbox was deleted.
+//! The alias of the link records its owner and its original settings on the host. The alias is set first and removed
+//! last, so DEL and GC find the link after a kill, and after the kernel has moved it back because the sandbox was
+//! deleted.
 
 use std::collections::HashSet;
 
@@ -15,9 +16,9 @@ use model::{
 
 use crate::errors::{Failures, after_cleanup, apply_all};
 
-/// Moves the host's link `device` into the sandbox. If that fails, the host has it as before.
+/// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
 pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
-    // With the lock, a link on the host that has an owner was left by an earlier attachment.
+    // While the lock is held, no other ADD is moving a link. So a host link with an owner in its alias is stale.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
@@ -37,7 +38,7 @@ pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str)
     moved.map_err(|cause| after_cleanup(cause.into(), give_back_locked(kernel, owner)))
 }
 
-/// The host's link `device`. If it was left by an earlier attachment, its settings are restored first.
+/// Looks up the host's link `device`. If an earlier attachment has left it marked or renamed, restores it first.
 fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
     let missing = || {
         Error::internal(format!("failed to find host device: there is no interface {device}"))
@@ -64,7 +65,7 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
 
 /// Gives the endpoint's link back to the host, with its old name and settings.
 ///
-/// If another link has the name, the sandbox keeps it, as with the reference plugin.
+/// If another host link has taken the old name, the link stays in the sandbox, as with the reference plugin.
 pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures: &mut Failures) {
     match HostLock::take(kernel, LockMode::Exclusive) {
         Ok(mut lock) => failures.add(give_back_locked(lock.kernel(), owner)),
@@ -105,7 +106,7 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     restore_left(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
-/// Restores the links on the host whose owner is `wanted`.
+/// Restores the original settings of the host links whose alias has an owner that `wanted` selects.
 fn restore_left(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, 0)? {
@@ -131,8 +132,8 @@ fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Res
     Ok(apply_in_order(kernel, changes)?)
 }
 
-/// Makes changes on the host, and stops at the first error: the alias of a link must be there as long as any other
-/// mark.
+/// Applies changes on the host one by one, and stops at the first error. So a link is never left changed without the
+/// alias from which it can be restored.
 fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Change>) -> Result<(), KernelError> {
     changes.into_iter().try_for_each(|change| kernel.apply(Netns::Host, &[change]).into_iter().collect())
 }

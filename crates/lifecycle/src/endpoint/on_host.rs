@@ -36,8 +36,8 @@ pub(crate) fn delete(
         let index = || LinkName::Index(link.index);
         let leave = Change::Group(index(), leaving_group(&owner.network));
         let mut answers = kernel.apply(Netns::Host, &[leave, Change::DisablePort(index())]);
-        // The port cannot be disabled if it is none any more, or if a daemon controls the spanning tree. The link is
-        // deleted anyway.
+        // Ignore the result of disabling the port. It fails if the link has left the bridge, or if a daemon controls
+        // the spanning tree. The link is deleted anyway.
         answers.truncate(1);
         failures.add_unless(&[ENODEV], answers);
     }
@@ -50,8 +50,8 @@ pub(crate) fn delete(
     }
 }
 
-/// The endpoint's link on the host: by our name, or the other end of a link in the sandbox that the reference plugins
-/// created for the same attachment before an upgrade.
+/// Finds the host's end of the endpoint's veth pair by cnm's name for it. A pair that the reference plugins created is
+/// found through prevResult, or through its end in the sandbox.
 pub(crate) fn find(
     kernel: &mut dyn Kernel,
     owner: &Owner,
@@ -63,7 +63,8 @@ pub(crate) fn find(
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
-        // `cnm upgrade` has marked it, so it counts as an endpoint until it is deleted.
+        // A reference plugin's veth that `cnm upgrade` has marked counts as an endpoint, so DEL must find it even
+        // without a sandbox.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
@@ -86,12 +87,12 @@ pub(crate) fn find(
     Ok((is_recorded || (is_attached && is_reference_name(&outer.name))).then_some(outer))
 }
 
-/// Whether the result of ADD is that of the reference plugins.
+/// Whether a reference plugin has produced this result of ADD, judging by the name of the host's veth.
 pub(crate) fn is_of_reference(result: &AddResult) -> bool {
     result.interfaces.iter().any(|link| link.sandbox.is_empty() && is_reference_name(&link.name))
 }
 
-/// Whether the reference plugins give the host's end of a veth pair such a name: `veth` and eight hexadecimal digits.
+/// Whether `name` looks like a host veth of the reference plugins: `veth` and eight hexadecimal digits.
 #[must_use]
 pub fn is_reference_name(name: &str) -> bool {
     name.strip_prefix("veth").is_some_and(|rest| rest.len() == 8 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -121,16 +122,16 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether a link in a group of the network is the host's end of an endpoint that is not `valid`. Its name says so from
-/// the beginning; the alias is missing if ADD was killed.
+/// Whether a link in a group of the network is the host's end of an endpoint that is not `valid`. The name decides,
+/// because the alias is missing if ADD was killed.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
     let has_our_name = link.name.len() == 15 && link.name.starts_with("veth");
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
     has_our_name && !has_other_tag && !valid.contains(&link.name)
 }
 
-/// Compares both ends of the endpoint's link. Returns the name of the host's end: ours, or that in `previous` if the
-/// reference plugins created it. `inner` is the interface of the sandbox in `previous`.
+/// Compares both ends of the endpoint's veth pair with `spec`, and returns the name of the host's end. That name
+/// differs from `spec.name` if the reference plugins created the pair. `inner` is the sandbox interface in `previous`.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
@@ -145,7 +146,7 @@ pub(crate) fn check(
     let wanted = LinkSpec { name: name.clone(), ..spec.clone() };
     compare_link(&link, &wanted, master)
         .map_err(|difference| drift(format!("{} {name} on the host", spec.kind.name()), difference))?;
-    // The MTU of the other end may be changed by the container and by later plugins.
+    // Compare only the MTU of the host's end: the container and later plugins may change the sandbox's end.
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         return Err(drift(format!("veth {name} on the host"), format!("has MTU {}, not {mtu}", link.mtu)));
     }
@@ -164,19 +165,19 @@ pub(crate) fn check(
     Ok(name)
 }
 
-/// The host's end of the endpoint's link, by our name or by that in `previous`.
+/// Looks up the host's end of the endpoint's veth pair by cnm's name for it, then by the name in prevResult.
 pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous: &AddResult) -> Result<Link, Error> {
     let is_port = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(is_port)) {
-        // It is another bridge if the configuration has changed.
+        // Check the kind: if the configured bridge has changed, the recorded interface is the old bridge.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
 }
 
-/// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is that which ADD
-/// would set now.
+/// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is the alias that
+/// ADD would set now.
 ///
 /// # Errors
 /// If the link does not exist any more: it cannot be created without a new ADD.

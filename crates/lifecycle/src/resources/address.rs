@@ -20,8 +20,8 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
     Ok(())
 }
 
-/// Adds an address that a network needs on a link of the host. It exists already in all but the first ADD, and the
-/// kernel says so. Only if it was missing, the other addresses are listed.
+/// Adds a network's address, such as its gateway, to a host link. Conflicts are searched for only if the address was
+/// missing, so every ADD after the first costs one request (EEXIST).
 pub(super) fn ensure(session: &mut Session<'_>, name: &str, address: Address, force: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
@@ -36,13 +36,14 @@ pub(super) fn ensure(session: &mut Session<'_>, name: &str, address: Address, fo
     }
     let outcome = resolve_conflicts(session, name, index, address, force);
     if outcome.is_err() {
-        // The cause is reported, not what may be wrong with the deletion.
+        // Ignore an error of the rollback, so that the conflict is reported.
         let _ = session.apply(Netns::Host, Change::DeleteAddress(LinkName::Index(index), address));
     }
     outcome
 }
 
-/// Looks for other addresses that a new one conflicts with. With `force`, those of the same link are deleted.
+/// Fails if a newly added address conflicts with another address of the host. With [`OnConflict::Replace`], conflicting
+/// addresses on the same link are deleted instead.
 fn resolve_conflicts(
     session: &mut Session<'_>,
     name: &str,
@@ -70,14 +71,14 @@ fn resolve_conflicts(
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
     }
     if force {
-        // The kernel deletes all addresses of a subnet with the first one, so the new address, too.
+        // Add the address again: with a subnet's primary address, the kernel also deletes the secondary addresses.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
     if session.has_created(name) {
         return Ok(());
     }
     refuse_conflict(session.kernel, name, net)?;
-    // A bridge whose MAC address was never set takes that of a port. It has only zeros after its last port was deleted.
+    // Pin the bridge's MAC address. Otherwise it follows the ports, and is all zeros after the last port is deleted.
     if matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
@@ -85,7 +86,7 @@ fn resolve_conflicts(
     Ok(())
 }
 
-/// Restores an address and the route to its subnet. Each of them may exist.
+/// Adds an address, and on the host the route to its subnet, if they are missing.
 pub(super) fn repair(session: &mut Session<'_>, netns: Netns, name: &str, address: Address) -> Result<(), Error> {
     let index = session.index(netns, name)?;
     apply_all(session.kernel, netns, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
@@ -101,7 +102,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address
     let object = || format!("address {} on {name} {netns}", address.net);
     let index = session.link(netns, name)?.ok_or_else(|| missing(object()))?.index;
     if is_link_local(address.net) {
-        // They are not listed, because the kernel creates some itself.
+        // Link-local addresses cannot be checked: `Kernel::addresses` omits them.
         return Ok(());
     }
     if !session.kernel.addresses(netns, index)?.contains(&address.net) {
@@ -110,14 +111,14 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address
     if netns == Netns::Host { check_prefix_route(session, name, index, address.net) } else { Ok(()) }
 }
 
-/// The kernel has created a route to the subnet with the address. Another program may have deleted it.
+/// Checks that the subnet route that the kernel creates with an address still exists.
 fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: IpNet) -> Result<(), Error> {
     let is_wanted = |route: &Route| route.dst.trunc() == net.trunc() && route.gateway.is_none();
     let is_single = net.prefix_len() == net.max_prefix_len();
     if is_single {
         return Ok(());
     }
-    // A look-up is enough in most cases. To list the routes, the kernel visits those of every container's link.
+    // Try a route lookup first. A dump is slow, because the kernel visits the routes of every container's link.
     let member = net.hosts().next_back().unwrap_or(net.addr());
     let route = session.kernel.route_to(Netns::Host, member).ok().flatten();
     let is_direct = route.is_some_and(|route| route.link == index && route.gateway.is_none() && !route.local);
@@ -127,17 +128,16 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     Err(missing(format!("route {} on {name} on the host", net.trunc())))
 }
 
-/// An IPv6 link-local address. Several links can have the same one (`fe80::1`).
+/// Whether `net` is an IPv6 link-local address. Several links can have the same address (`fe80::1`).
 fn is_link_local(net: IpNet) -> bool {
     matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// Refuses an address for the link `name`, which may not exist yet, if another link has it or if the host would lose
-/// its connection on another link.
+/// Fails if `address` cannot be added to the link `name`: another link has the address, or its subnet would cut the
+/// host off from another network. The link need not exist yet.
 ///
-/// The kernel sends to the subnet of `address` by `name`, unless it has a route with a longer prefix. So the host is
-/// cut off from the subnet of another link if it has an address or its default gateway there, that address is in the
-/// subnet of `address`, and the other subnet's prefix is not longer.
+/// The new subnet route competes with every route whose prefix is not longer. So the host is cut off if the new subnet
+/// contains its address or default gateway on another link, unless that link's subnet has a longer prefix.
 pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNet) -> Result<(), Error> {
     if is_link_local(address) {
         return Ok(());
@@ -171,7 +171,7 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = others.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // In no subnet of its link: the gateway has a route of its own, as in many clouds.
+        // `None` if the gateway is outside of the link's subnets. It then has a host route, as in many clouds.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(is_lost) {
             lost.push((route.link, format!("the host's default gateway {gateway}")));

@@ -39,7 +39,7 @@ pub(super) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
     }
 }
 
-/// The MAC address of the endpoint's link in the sandbox.
+/// Returns the MAC address of the endpoint's link in the sandbox.
 fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
     let found = session.link(Netns::Sandbox, link)?;
     found.and_then(|link| link.mac).ok_or_else(|| missing(format!("interface {link} in the sandbox")))
@@ -47,8 +47,8 @@ fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
 
 /// Deletes the neighbour entries of an endpoint.
 ///
-/// Its addresses are in the alias of its `link` on the host, or in the result of ADD. If both are gone, the entries
-/// that belong to no port are deleted.
+/// The endpoint's addresses are in the alias of its `link` on the host, or in the result of ADD. If both are gone, the
+/// entries that belong to no port are deleted.
 pub(crate) fn delete(
     kernel: &mut dyn Kernel,
     bridge: &str,
@@ -61,8 +61,8 @@ pub(crate) fn delete(
     delete_neighbours(kernel, bridge, addresses)
 }
 
-/// Deletes the neighbour entries whose addresses no port of the bridge has. They are left if a container's namespace
-/// was deleted before DEL.
+/// Deletes the neighbour entries whose addresses no port of the bridge has. Such entries remain if a container's
+/// namespace was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
     let Some(found) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
     // Listed before the ports: a concurrent ADD sets the alias before it adds the neighbours.
@@ -78,7 +78,8 @@ pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), 
     delete_neighbours(kernel, bridge, stale)
 }
 
-/// The addresses in the alias of an endpoint's link. `None` if it has none, or too many to list.
+/// Returns the addresses in the alias of an endpoint's link. `None` if the alias is not cnm's, or if the addresses did
+/// not fit into it.
 fn addresses_of(alias: &str) -> Option<Vec<IpAddr>> {
     let is_complete = OwnerTag::read(alias).is_some() && !alias.contains("[?]");
     is_complete.then(|| OwnerTag::addresses(alias).iter().map(ipnet::IpNet::addr).collect())

@@ -9,8 +9,8 @@ use model::{Change, FdbEntry, LinkName, Netns};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
-/// Sets the entries. Existing ones are set again: that costs less than listing them, and the configuration may have
-/// changed.
+/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `exact`,
+/// flood entries for other hosts are deleted.
 pub(super) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if exact && !session.has_created(link) {

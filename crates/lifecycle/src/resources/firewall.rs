@@ -1,4 +1,4 @@
-//! The firewall's part of an attachment.
+//! Installs, checks and repairs the firewall rules of an attachment.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -8,17 +8,17 @@ use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
 use crate::stale_rules::{self, Untraceable};
 
-/// The firewall's part of some resources.
+/// Returns the firewall intents among `resources`.
 pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Vec<Intent> {
     resources.into_iter().filter_map(Resource::intent).cloned().collect()
 }
 
-/// Replaces the names of interfaces by those that the kernel compares with rules: the first name of an interface, not
-/// an alternative one, and for masquerading the name of its VRF.
+/// Replaces the interface names in `intents` with the names that netfilter matches: the primary name instead of an
+/// altname, and for masquerading the name of the interface's VRF.
 pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]) -> Result<(), Error> {
     for intent in intents {
         let is_masquerade = matches!(intent, Intent::Masquerade { .. });
-        // ptp has a pattern for its interfaces.
+        // Skip wildcards, which `ptp` uses to match all its veths.
         let Some(device) = intent.device_mut().filter(|device| !device.contains('*')) else { continue };
         let Some(link) = session.link(Netns::Host, device)? else { continue };
         *device = match link.master {
@@ -32,12 +32,13 @@ pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]
     Ok(())
 }
 
-/// Installs the firewall's part, and deletes stale rules if it meets some.
+/// Installs the firewall rules for `intents`. Deletes stale rules if they conflict, or were loaded from a saved file.
 pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
-    // A port waits only behind a container that exists, so the first attempt must meet the rules of others.
+    // The first attempt must fail on a host port that is taken, instead of queueing for it: the port's rules may be
+    // stale, and then no DEL would ever free it.
     let mut at_once = intents.to_vec();
     for intent in &mut at_once {
         if let Intent::Publish(publication) = intent {
@@ -45,11 +46,11 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
     }
 
-    // Ignore errors of the deletion: the rules of others must not fail this call, and `cnm repair` reports them.
+    // Ignore errors from deleting stale rules: other endpoints must not fail this call, and `cnm repair` reports them.
     match install_under_lock(kernel, owner, &at_once) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
             let _ = stale_rules::delete(kernel, Untraceable::All);
-            // Also if nothing was stale: a concurrent call may have deleted it.
+            // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
             install_under_lock(kernel, owner, intents)?;
         }
         Ok(()) if kernel.firewall().has_met_loaded_rules() => {
@@ -60,14 +61,14 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     Ok(kernel.firewall().add_to_zones()?)
 }
 
-/// Holds the host lock, so that the DEL of the network's last endpoint cannot delete shared rules that were just found
-/// to exist.
+/// Installs the rules under the host lock, so that the DEL of the network's last endpoint cannot delete shared rules
+/// that were just found to exist.
 fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
     HostLock::take(kernel, mode)?.kernel().firewall().install(owner, intents)
 }
 
-/// Compares the firewall's part with what is installed.
+/// Compares an endpoint's firewall intents with the installed rules, and fails with the first difference.
 pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
@@ -76,8 +77,9 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
 }
 
-/// Installs the firewall's part if something of it is missing or different, or from 6580995 or 1d1cf5d.
+/// Installs an endpoint's firewall rules again if any is missing, different or outdated.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
+    // COMPAT(0.1.0-beta): CHECK accepts the rules of 0.1.0-alpha and 0.1.0-beta, but a repair replaces them.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
     if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

@@ -5,16 +5,13 @@ use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
 
 use crate::session::{CallState, Session};
 
-/// The sysctl that enables forwarding for the whole host.
+/// Returns the sysctl that enables forwarding for the whole host.
 pub(super) fn sysctl(family: Family) -> Sysctl {
     let key = if family.is_v6() { "net/ipv6/conf/all/forwarding" } else { "net/ipv4/ip_forward" };
     Sysctl { netns: Netns::Host, key: key.to_owned(), value: "1".to_owned(), optional: false }
 }
 
-/// Lets the whole host forward packets, for programs that are no plugins.
-///
-/// # Errors
-/// When a sysctl cannot be written.
+/// Enables IP forwarding on the host. For callers other than plugins, which describe it as a resource.
 pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), Error> {
     ensure(&mut Session::new(kernel, &mut CallState::default()), family)
 }
@@ -31,8 +28,8 @@ pub(super) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// The link whose `accept_ra` is 2 if cnm has enabled forwarding. The kernel ignores that value. Where an administrator
-/// has enabled it, uplinks may ignore advertisements on purpose.
+/// The link on which cnm sets `accept_ra` to 2, to record that it was cnm that enabled IPv6 forwarding. The value has
+/// no effect on `lo`. If an administrator enabled forwarding, uplinks may ignore router advertisements on purpose.
 const MARKED_LINK: &str = "lo";
 
 /// Lets the host accept IPv6 router advertisements where it did before. When forwarding is enabled, the kernel deletes
@@ -45,30 +42,27 @@ fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error>
     session.write_sysctl(&accept_advertisements(MARKED_LINK))
 }
 
-/// The uplinks that have appeared since cnm has enabled IPv6 forwarding, and so ignore router advertisements.
-///
-/// # Errors
-/// When the kernel does not list the routes or the links.
+/// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding, and so ignore router advertisements.
 pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Link>, Error> {
     for Sysctl { key, value, .. } in [accept_advertisements(MARKED_LINK), sysctl(Family::V6)] {
         if kernel.sysctl(Netns::Host, &key)? != Some(value) {
             return Ok(Vec::new());
         }
     }
-    // Only a network card has no kind. Other links may have been created for containers since.
+    // Select only network cards, which have no link kind. New virtual links may lead to containers.
     find_uplinks(kernel, &|link| link.kind == LinkKind::Other(String::new()))
 }
 
-/// The sysctl that lets a link accept router advertisements although the host forwards packets.
+/// Returns the sysctl that lets a link accept router advertisements although the host forwards packets.
 #[must_use]
 pub fn accept_advertisements(link: &str) -> Sysctl {
     Sysctl::optional(Netns::Host, &format!("net/ipv6/conf/{link}/accept_ra"), "2")
 }
 
-/// The uplinks that accept router advertisements only without forwarding.
+/// Returns the uplinks with `accept_ra` 1, which ignore router advertisements while forwarding is enabled.
 ///
 /// Links without a default route may lead to containers, which must not configure the host. At boot, the host may have
-/// no default route yet: then each link counts that `may_be_uplink` and is no port.
+/// no default route yet: then every link without a master counts if `may_be_uplink` selects it.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;
     let mut links = Vec::new();

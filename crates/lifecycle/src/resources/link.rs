@@ -14,7 +14,7 @@ use crate::session::Session;
 /// Creates a shared link, or completes one that exists.
 ///
 /// A shared link is created down, configured, and brought up last. So if it is down, another process is at work on it
-/// or was killed. Then it is configured here, too; every step can be done twice.
+/// or was killed. This call then configures the link, too; every step is idempotent.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,
@@ -55,7 +55,7 @@ pub(super) fn check_existing(
     lifetime: LinkLifetime,
     resources: &[SharedResource],
 ) -> Result<(), Error> {
-    // A single link is compared before it is changed, and without another look at the kernel.
+    // For a single link, the check in `ensure` is early enough, and saves a lookup.
     if resources.iter().filter(|resource| matches!(resource, SharedResource::Link(_))).count() < 2 {
         return Ok(());
     }
@@ -90,8 +90,8 @@ fn check_usable(
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
 }
 
-/// Changes the MAC address of a bridge. If it is up, the kernel announces the new one to the endpoints, which remember
-/// the old one.
+/// Changes the MAC address of a bridge. If the bridge is up, makes the kernel announce the new address, so that the
+/// endpoints update their neighbour caches.
 fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac) -> Result<(), Error> {
     let mut announcements = Vec::new();
     for key in ["ipv4/conf/NAME/arp_notify", "ipv6/conf/NAME/ndisc_notify"] {
@@ -114,7 +114,8 @@ fn set_announcements(session: &mut Session<'_>, keys: &[String], value: &str) {
     }
 }
 
-/// Says in the alias of a link for which network it was created. The kernel ignores the alias when a link is created.
+/// Writes the network into the alias of a shared link. This needs a separate request: the kernel ignores the alias when
+/// a link is created.
 pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -> Result<(), Error> {
     if link.alias.is_empty() && link.group == shared_group(network) {
         session.apply(Netns::Host, Change::Alias(LinkName::Index(link.index), Owner::network_alias(network)))?;
@@ -122,7 +123,7 @@ pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -
     Ok(())
 }
 
-/// Index of the parent or bridge of a link of the host, 0 if it has none or that does not exist.
+/// Returns the index of the parent or bridge that `spec` names, or 0 if it names none or that link does not exist.
 pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> Result<u32, KernelError> {
     match spec.attached_to() {
         Some(name) => Ok(session.link(Netns::Host, name)?.map_or(0, |link| link.index)),
@@ -130,8 +131,8 @@ pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> R
     }
 }
 
-/// A shared link by its name. A veth pair is also found by the name of its other end (`cni0.100`): the reference plugin
-/// gives this end a random name.
+/// Looks up a shared link by its name. A veth pair is also found by the name of its other end (`cni0.100`): the
+/// reference plugin gives the bridge's end a random name.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
     let link = session.link(Netns::Host, &spec.name)?;
     let Some(peer) = spec.peer.as_ref().filter(|_| link.is_none()) else { return Ok(link) };
@@ -141,7 +142,7 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
         return Ok(None);
     };
     let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
-    // Other resources of the network use the name of the description.
+    // Cache the link under the described name, by which the network's other resources refer to it.
     let link = link.map(|link| Link { name: spec.name.clone(), ..link });
     if let Some(link) = &link {
         session.add_known(Netns::Host, link.clone());
@@ -176,12 +177,12 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
     Ok(link)
 }
 
-/// Restores the bridge and the MTU of a shared link that exists, if we have created it. [`ensure`] does the rest.
+/// Restores the bridge and the MTU of a shared link that exists, if cnm has created it. [`ensure`] does the rest.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_us) else { return Ok(()) };
 
     session.restore_master(&link, spec)?;
-    // The kernel changes the MTU of a bridge with those of its ports.
+    // Restore only a VXLAN device's MTU: the kernel derives a bridge's MTU from its ports.
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&spec.kind, spec.mtu.filter(|mtu| link.mtu != *mtu)) {
         session.queue(Netns::Host, Change::Mtu(LinkName::Index(link.index), mtu));
     }
@@ -190,13 +191,13 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
     Ok(())
 }
 
-/// Whether we have created a link that endpoints share, for whatever network.
+/// Whether cnm has created the link as a shared link of any network.
 pub(super) fn is_created_by_us(link: &Link) -> bool {
     Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
-/// The names of the network's links that another program has created. Of a missing link, the `alias` of an endpoint
-/// says that.
+/// Returns the names of the network's links that another program has created. For a missing link, the list in an
+/// endpoint's `alias` decides.
 pub(crate) fn foreign_links(
     session: &mut Session<'_>,
     resources: &[SharedResource],
@@ -214,7 +215,8 @@ pub(crate) fn foreign_links(
     Ok(names)
 }
 
-/// Fails if one of the `foreign` links is missing or down. Its owner may want that, or is about to create it again.
+/// Fails if one of the `foreign` links is missing or down. cnm does not restore such a link: the program that owns it
+/// may have stopped it on purpose, or be about to create it again.
 pub(crate) fn require_foreign(
     session: &mut Session<'_>,
     resources: &[SharedResource],

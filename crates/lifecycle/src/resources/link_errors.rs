@@ -1,4 +1,4 @@
-//! Why the kernel does not create a link, or why one that exists cannot be used, with advice.
+//! Errors with advice, for links that cannot be created and for existing links that cannot be used.
 
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
@@ -10,7 +10,7 @@ use model::{
 use crate::errors::NO_VLAN_FILTERING;
 use crate::session::Session;
 
-/// A link of this name exists, but differs from the description.
+/// Returns the error for an existing link that has the described name, but other settings.
 pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: &str) -> Error {
     let advice = if link.group == shared_group(network) {
         format!(
@@ -25,8 +25,8 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
     Error::config(format!("{:?} already exists but {difference}", spec.name)).with_details(advice)
 }
 
-/// The kernel says that a link exists (`EEXIST`) although none has the name: another one has the same VNI or VLAN id,
-/// or the name of the other end is taken.
+/// Explains `EEXIST` for a link whose name is free: another link has the same VNI or VLAN ID, or the veth peer's name
+/// is taken.
 pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, network: &str, error: KernelError) -> Error {
     match (&spec.kind, &spec.parent, &spec.peer) {
         (_, _, Some(peer)) if matches!(session.link(Netns::Host, &peer.name), Ok(Some(_))) => {
@@ -39,7 +39,7 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
 }
 
-/// Another interface has the VLAN id on this parent.
+/// Returns the error for a VLAN ID that another interface has on the same parent.
 fn vlan_taken(session: &mut Session<'_>, parent: &str, id: u16, error: KernelError) -> Error {
     let parent_index = session.link(Netns::Host, parent).ok().flatten().map_or(0, |link| link.index);
     let has_id =
@@ -53,7 +53,7 @@ fn vlan_taken(session: &mut Session<'_>, parent: &str, id: u16, error: KernelErr
     }
 }
 
-/// Another VXLAN device has the VNI.
+/// Returns the error for a VNI that another VXLAN device has.
 fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: KernelError) -> Error {
     let has_vni = |link: &&Link| matches!(&link.kind, LinkKind::Vxlan(other) if (other.vni, other.port) == (wanted.vni, wanted.port));
     let links = session.kernel.links(Netns::Host, 0).unwrap_or_default();
@@ -64,7 +64,7 @@ fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: Ke
         .with_details("give each network a VNI of its own, or remove that device")
 }
 
-/// The kernel lacks this kind of link, or one of its features.
+/// Returns the error for a link kind or link feature that the kernel lacks.
 pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
     let (what, advice) = match &spec.kind {
         LinkKind::Bridge { vlan_filtering: true } => {
@@ -83,7 +83,7 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
     Error::new(Code::UnsupportedField, format!("{what}: {error}")).with_details(advice)
 }
 
-/// The kernel refuses a macvlan or ipvlan on this parent.
+/// Explains why the kernel has refused a macvlan or ipvlan on its parent. Other errors are passed on.
 pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) -> Error {
     let (LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. }, Some(parent)) = (&spec.kind, &spec.parent) else {
         return Error::from(error);
@@ -104,8 +104,8 @@ pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, erro
     }
 }
 
-/// Why the kernel would refuse a link of `kind` on a parent that exists. `None` if nothing else uses the parent in a
-/// way that excludes it.
+/// Returns the error that creating a link of `kind` would cause because `parent` is already used in an incompatible
+/// way, or `None` if there is no such conflict.
 pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Error> {
     let link = session.link(parent.netns, &parent.name).ok()??;
     if link.master != 0 {
@@ -119,7 +119,7 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
     if user.is_a(kind) { passthru_conflict(kind, parent, &user) } else { Some(other_use(kind, &parent.name)) }
 }
 
-/// The parent is a bridge port, or has links of the other kind.
+/// Returns the error for a parent that is a bridge port, or would have both macvlans and ipvlans.
 fn other_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let (this, other) = if kind == "macvlan" { ("a macvlan", "an ipvlan") } else { ("an ipvlan", "a macvlan") };
@@ -128,7 +128,7 @@ fn other_use(kind: &LinkKind, parent: &str) -> Error {
     ))
 }
 
-/// A macvlan in mode passthru must be the only one on its parent. `user` is a link that the parent has already.
+/// Returns an error if the new macvlan or its `sibling` is in mode passthru, which needs the parent for itself.
 fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<Error> {
     let (LinkKind::Macvlan { mode: wanted, .. }, LinkKind::Macvlan { mode, .. }) = (wanted, &user.kind) else {
         return None;
@@ -136,7 +136,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
-    // Our alias has the names of the endpoint behind the addresses. The container can write anything there.
+    // In cnm's alias, the endpoint's names follow the addresses. Escape them: the container can change the alias.
     let names = OwnerTag::read(&user.alias).and_then(|_| user.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("the endpoint with {}", names.escape_debug()),
@@ -147,8 +147,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
     ))
 }
 
-/// A macvlan or ipvlan that has the same parent as a new link of `kind`, in whatever namespace. A parent has only links
-/// of one of these kinds.
+/// Finds a macvlan or ipvlan, in any namespace, on the parent that a new link of `kind` would have. One link is enough,
+/// because a parent cannot have both kinds.
 fn user_of_parent(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_user = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
@@ -167,7 +167,7 @@ fn user_of_parent(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -
     }
 }
 
-/// The parent is too small or no Ethernet interface.
+/// Returns the error for a parent whose MTU is too small, or that is not an Ethernet interface.
 fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent, error: &KernelError) -> Error {
     let mtu = session.link(parent.netns, &parent.name).ok().flatten().map_or(u32::MAX, |link| link.mtu);
     check_mtu(spec.mtu, mtu).err().unwrap_or_else(|| {
@@ -179,7 +179,7 @@ fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent
     })
 }
 
-/// Whether a link can have the MTU `wanted` on a parent with the MTU `parent`.
+/// Fails if the MTU `wanted` is larger than the parent's MTU.
 pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
     match wanted.filter(|&mtu| mtu > parent) {
         Some(mtu) => Err(Error::config(format!("invalid MTU {mtu}, must be [0, master MTU({parent})]"))
@@ -188,7 +188,7 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
     }
 }
 
-/// The other network for which a shared link was created, if any.
+/// Returns the other network for which a shared link was created, if any.
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());

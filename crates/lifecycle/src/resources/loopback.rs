@@ -21,7 +21,8 @@ pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Er
     Ok(())
 }
 
-/// The sandbox has no link but lo. Links that are down do not count: modules for tunnels add one to every namespace.
+/// Checks that the sandbox has no link but lo. Links that are down do not count: tunnel modules add a fallback device
+/// to every namespace.
 pub(super) fn check_alone(session: &mut Session<'_>) -> Result<(), Error> {
     let links = session.kernel.links(Netns::Sandbox, 0)?;
     if let Some(link) = links.iter().find(|link| link.name != "lo" && link.up) {

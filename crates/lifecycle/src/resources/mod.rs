@@ -33,7 +33,8 @@ use model::{Change, LinkLifetime, Netns, Resource, SharedResource};
 use crate::errors::is_different;
 use crate::session::Session;
 
-/// Creates the resources of an endpoint, in order. The firewall's are installed by [`firewall::install`], all at once.
+/// Creates the resources of an endpoint, in order. The firewall rules are installed by [`firewall::install`], all at
+/// once.
 pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         match resource {
@@ -82,7 +83,7 @@ pub(crate) fn ensure_all(
             SharedResource::Up { link } => up::ensure(session, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::ensure(session, sysctl)?,
             SharedResource::IpForwarding { family } => ip_forwarding::ensure(session, *family)?,
-            // The kernel says which rules and routes it has already.
+            // No lookup is needed: `flush` ignores EEXIST for rules and routes.
             SharedResource::Rule(rule) => session.queue(Netns::Host, Change::AddRule(rule.clone())),
             SharedResource::Unreachable(route) => session.queue(Netns::Host, Change::AddRoute(route.clone())),
             SharedResource::Fdb { link, entries, exact } => fdb::ensure(session, link, entries, *exact)?,
@@ -92,8 +93,8 @@ pub(crate) fn ensure_all(
     session.flush()
 }
 
-/// Compares the resources of an endpoint with the kernel. The firewall's are compared by [`firewall::check`], all at
-/// once.
+/// Compares the resources of an endpoint with the kernel. The firewall rules are compared by [`firewall::check`], all
+/// at once.
 pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         match resource {
@@ -148,7 +149,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
 pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         let single = slice::from_ref(resource);
-        // What is known about links may have changed with the resource before.
+        // Clear the link cache: repairing the previous resource may have changed links.
         session.forget();
         if !is_different(check_all(session, single))? {
             continue;
@@ -163,8 +164,8 @@ pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     Ok(())
 }
 
-/// Restores what the endpoints of a network share, in order: what ADD ensures, and what it takes for granted if a link
-/// exists.
+/// Restores a network's shared resources, in order. Unlike ADD, also restores the master, MTU, VLANs and subnet routes
+/// of links that exist.
 pub(crate) fn repair_all_shared(
     session: &mut Session<'_>,
     network: &str,
@@ -185,7 +186,7 @@ pub(crate) fn repair_all_shared(
 
         session.forget();
         if let SharedResource::Address { link, address, force: _ } = resource {
-            // Never by force, which deletes other addresses.
+            // Ignore `forceAddress`: a repair must not delete other addresses.
             address::ensure(session, link, *address, false)?;
             address::repair(session, Netns::Host, link, *address)?;
         } else {

@@ -1,4 +1,4 @@
-//! Permanent neighbours.
+//! Permanent neighbour (ARP and NDP) entries on host links.
 
 use std::collections::HashSet;
 

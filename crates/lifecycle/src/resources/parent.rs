@@ -41,7 +41,7 @@ pub(super) fn ensure(
     check_mtu(mtu, link.mtu)
 }
 
-/// Brings up a parent that we have created. Parents of others stay as they are.
+/// Sets the alias and sysctls of a parent that cnm has created, and brings the parent up.
 fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSpec) -> Result<(), Error> {
     link::set_alias(session, network, link)?;
     if link.up {
@@ -55,7 +55,7 @@ fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSp
     })
 }
 
-/// The reference plugin's error for a missing parent.
+/// Returns the reference plugin's error for a missing parent.
 fn not_found(name: &str) -> Error {
     Error::internal(format!("failed to lookup master {name:?}: Link not found"))
 }
@@ -65,7 +65,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
     check_mtu(mtu, link.mtu)
 }
 
-/// Deletes a parent that we have created if nothing uses it: an endpoint of any network, another VLAN, a bridge. The
+/// Deletes a parent that cnm has created if nothing uses it: an endpoint of any network, another VLAN, a bridge. The
 /// caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;

@@ -23,7 +23,7 @@ pub(super) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 
 pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let have = flags_of(session, link)?.unwrap_or_default();
-    // ADD of an overlay switches it on by default.
+    // Never turn hairpin mode off: an overlay's ADD enables it by default.
     let flags = PortFlags { hairpin: have.hairpin || flags.hairpin, ..flags };
     if have == flags {
         return Ok(());

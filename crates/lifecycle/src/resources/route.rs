@@ -7,7 +7,7 @@ use model::{Change, DefaultRoute, Family, Netns, Resource, Route};
 use crate::errors::{is_different, missing};
 use crate::session::Session;
 
-/// Index of the first link that a sandbox gets. The one before is `lo`.
+/// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
 
 pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
@@ -42,8 +42,8 @@ pub(crate) fn set_missing_default_metrics(
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = metric_of_add(session, request, route)?;
 
-        // Of IPv4 routes with the same metric, the kernel takes the newest. A network that was connected later has
-        // replaced this gateway, and must stay in front.
+        // Among IPv4 routes with the same metric, the newest wins. If a network that was connected later has replaced
+        // this gateway, use a higher metric, so that the later network stays the gateway.
         let rivals = routes_of_other_links(session, route)?;
         let is_replaced = rivals.iter().any(|rival| rival.link > route.link && rival.priority == route.priority);
         if is_replaced && route.dst.addr().is_ipv4() {
@@ -75,7 +75,7 @@ pub(crate) fn omit_replaced_defaults(
     Ok(())
 }
 
-/// The default routes of the sandbox's main table, with the names of their links.
+/// Returns the default routes of the sandbox's main table, with the names of their links.
 fn default_routes(resources: &mut [Resource]) -> impl Iterator<Item = (&str, &mut Route)> {
     resources.iter_mut().filter_map(|resource| match resource {
         Resource::Route { netns: Netns::Sandbox, link, route } if is_default(route) => Some((link.as_str(), route)),
@@ -83,16 +83,17 @@ fn default_routes(resources: &mut [Resource]) -> impl Iterator<Item = (&str, &mu
     })
 }
 
-/// Whether it is a default route of the main table.
+/// Whether `route` is a default route of the main table.
 fn is_default(route: &Route) -> bool {
     route.dst.prefix_len() == 0 && route.table.is_none()
 }
 
-/// The metric of a new default route.
+/// Returns the metric of a new default route.
 ///
-/// A route that [may replace the gateway](may_replace_gateway) keeps the configured one. Any other must not change the
-/// way of open connections: it gets the first free metric from the configured one on, or without one, the metric behind
-/// all other networks. The kernel uses the route when those before it are deleted.
+/// A route that [may replace the gateway](may_replace_gateway) keeps its configured metric. Any other route must not
+/// reroute open connections. It gets the first free metric starting at the configured metric, or, if none is
+/// configured, a higher metric than all other default routes. So it takes over only when the preferred routes are
+/// deleted.
 fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);
@@ -105,21 +106,21 @@ fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &R
     Ok(free_metric(&rivals, route.priority))
 }
 
-/// The default routes of the sandbox that have the family of `route`, and another link.
+/// Returns the default routes of the sandbox that have the family of `route`, and another link.
 fn routes_of_other_links(session: &mut Session<'_>, route: &Route) -> Result<Vec<DefaultRoute>, Error> {
     let mut routes = session.kernel.default_routes(Netns::Sandbox)?;
     routes.retain(|other| other.family == Family::of(route.dst.addr()) && other.link != route.link);
     Ok(routes)
 }
 
-/// The lowest metric from `first` on that none of the routes has.
+/// Returns the lowest metric from `first` on that none of the routes has.
 fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
 
-/// Looks for a route with this destination, gateway, metric and table. A later plugin (`vrf`, `sbr`) may have moved the
-/// route into another table, so without a configured one any will do. A default route may be behind those of other
-/// networks.
+/// Checks that a route with the wanted destination, gateway, metric and table exists. If no table is configured, any
+/// table is accepted, because `vrf` or `sbr` may have moved the route. A default route may have a higher metric than
+/// configured, because ADD ranks it after other networks' default routes.
 pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
     let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());

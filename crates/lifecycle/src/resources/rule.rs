@@ -7,7 +7,8 @@ use model::{Change, Kernel, Netns, RoutingRule};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// A kernel without policy routing, or without IPv6, has no rules at all, not even its own; then nothing is missing.
+/// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: it then lacks
+/// policy routing or IPv6.
 pub(super) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let have = session.kernel.rules()?;
     let has_rules = have.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
@@ -17,7 +18,7 @@ pub(super) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(),
     Err(missing(format!("routing rule {}: {rule} on the host", rule.priority)))
 }
 
-/// Deletes the rules of a network. It has some if it is internal, or was when its endpoints were attached.
+/// Deletes a network's routing rules. Only a network that is or was `internal` has such rules.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
     let rules = kernel.rules()?;
     let changes: Vec<Change> =

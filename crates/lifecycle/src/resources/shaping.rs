@@ -25,7 +25,7 @@ pub(crate) use ifb::remove_invalid;
 /// How many bytes may wait in the class for unlimited traffic: 1,000 packets, as in the reference plugin.
 const UNLIMITED_QUEUE: u32 = 1_500_000;
 
-/// Sets the limits. A second ADD replaces those of the first.
+/// Sets the rate limits of an attachment. A repeated ADD replaces the earlier limits.
 pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), Error> {
     session.flush()?;
     let kernel = &mut *session.kernel;
@@ -51,7 +51,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
 pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
     let usual = owner.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;
-    // The last one is ours; those before it were listed by earlier plugins of the chain.
+    // Search from the end: earlier entries with this name come from earlier plugins of the chain.
     if let Some(link) = result.interfaces.iter_mut().rev().find(is_ifb)
         && let Some(ifb) = ifb::find(kernel, owner)?
     {
@@ -60,13 +60,13 @@ pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, ow
     Ok(())
 }
 
-/// Sends all changes. Returns the error if a queueing discipline exists already.
+/// Applies all changes. Returns `Ok(Some(error))` if a qdisc exists already (EEXIST), and `Err` for other failures.
 fn send(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelError>, Error> {
     let mut conflict = None;
     for answer in kernel.apply(Netns::Host, changes) {
         match answer {
             Err(error) if error.errno == EEXIST => conflict = conflict.or(Some(error)),
-            // Classes and filters need the discipline that was not created.
+            // Ignore follow-up errors: classes and filters fail if their qdisc was not created.
             Err(_) if conflict.is_some() => {}
             other => other?,
         }
@@ -74,7 +74,7 @@ fn send(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelErro
     Ok(conflict)
 }
 
-/// The changes that set the limits, in order.
+/// Returns the changes that set the limits, in order.
 fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> {
     let at = |link: u32| move |traffic: QdiscChange| Change::Qdisc(LinkName::Index(link), traffic);
     let mut changes = Vec::new();
@@ -92,7 +92,7 @@ fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> 
     changes
 }
 
-/// The changes that create the queueing discipline which limits what a link sends.
+/// Returns the changes that create the queueing discipline which limits what a link sends.
 fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAddress) -> Vec<QdiscChange> {
     let bucket = limit.bucket();
     let Some((default, subnets, class)) = limited.classes() else { return vec![QdiscChange::CreateTbf(bucket)] };
@@ -111,7 +111,7 @@ fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAdd
     list
 }
 
-/// Finds the host's end of the veth pair. The errors are those of the reference plugin.
+/// Finds the host's end of the veth pair. The error messages match the reference plugin's.
 fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
     let ifname = &shaping.owner.ifname;
     if shaping.ports.is_empty() {
@@ -135,7 +135,7 @@ fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> 
     Ok(port)
 }
 
-/// Deletes the queueing disciplines of an earlier ADD. Those of others stay, and are an error.
+/// Deletes the qdiscs that an earlier ADD has created on a link. Fails if the link has another program's qdisc.
 fn delete_own(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelError) -> Result<(), Error> {
     let Qdiscs { root, ingress } = kernel.qdiscs(link)?;
     let foreign = match (root, ingress) {
@@ -160,8 +160,8 @@ fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> 
     apply_all(kernel, Netns::Host, changes, &[ENOENT, ENODEV, EINVAL])
 }
 
-/// Deletes the limits of `owner`: first those at the host's end of the veth pair, if that can be found, then the ifb
-/// device.
+/// Deletes the limits of `owner`: first the qdiscs at the host's end of the veth pair, if that can be found, then the
+/// ifb device.
 pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let mut failures = Failures::default();
     let ifb = failures.or_default(ifb::find(kernel, owner));
@@ -173,14 +173,14 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
             changes.into_iter().map(|traffic| Change::Qdisc(LinkName::Index(port), traffic)).collect();
         failures.add(delete_all(kernel, &changes));
     }
-    // If something failed, the device stays: the next DEL sees by it that there is more to delete.
+    // After a failure, keep the ifb device: the next DEL deletes the ingress qdisc only if the device exists.
     if let Some(ifb) = ifb.filter(|_| failures.is_empty()) {
         failures.add(delete_all(kernel, &[Change::DeleteLink(LinkName::Index(ifb.index))]));
     }
     failures.into_result()
 }
 
-/// The index of the host's end of the veth pair: found by our own name, or through the interface in the sandbox.
+/// Returns the index of the host's veth, found by cnm's name for it or through its peer in the sandbox.
 fn find_remaining_port(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
     if let Some(own) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
         return Ok(Some(own.index));

@@ -11,7 +11,7 @@ use model::{Change, KeptRoutes, Kernel, LinkName, Netns, Owner, Route, Source, S
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// The first table that is chosen, as in the reference plugin.
+/// The lowest routing table number that `sbr` allocates, as in the reference plugin.
 const FIRST_TABLE: u32 = 100;
 /// `RT_TABLE_MAIN`
 pub(super) const TABLE_MAIN: u32 = 254;
@@ -20,7 +20,7 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 
 /// Creates the rules, and moves the routes of the link to their tables.
 ///
-/// Each step can be repeated. A route is deleted from `main` when all tables have it.
+/// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
 pub(super) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     if let Some(table) = routing.table {
@@ -63,8 +63,8 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
     }
 }
 
-/// The table that an address has already: that of its rule, or one with a route for it whose rule is missing, because
-/// an earlier ADD has failed. `chosen` are the tables of other addresses.
+/// Returns the routing table that a source address already has. This is the table of its rule, or, after a failed ADD,
+/// a table that has its routes but no rule. `chosen` are the tables of other addresses.
 fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u32]) -> Option<u32> {
     if let Some(rule) = rules.iter().find(|rule| rule.source == source.address.addr()) {
         return Some(rule.table);
@@ -77,7 +77,7 @@ fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u
         .find(|table| rules.iter().all(|rule| rule.table != *table))
 }
 
-/// The tables that have rules or routes.
+/// Returns the tables that have rules or routes.
 fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet<u32>, Error> {
     let mut used: BTreeSet<u32> = rules.iter().map(|rule| rule.table).chain(KERNEL_TABLES).collect();
     for link in kernel.links(Netns::Sandbox, 0)? {
@@ -86,7 +86,7 @@ fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet
     Ok(used)
 }
 
-/// Whether a route is moved to the tables of the addresses. Neighbour discovery of IPv6 needs the link-local ones in
+/// Whether a route is moved to the tables of the addresses. Neighbour discovery of IPv6 needs the link-local routes in
 /// `main`.
 fn is_moved(route: &Route) -> bool {
     let is_link_local =
@@ -111,8 +111,8 @@ fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
     }
 }
 
-/// The routes of `main` for packets from an address: those whose gateway or preferred source is in its subnet, and
-/// those to destinations on the link, except the subnets of other addresses.
+/// Returns the routes to copy from `main` into a source address's table: routes whose gateway or preferred source is in
+/// its subnet, and on-link routes, except to the subnets of the other addresses.
 fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
     let subnet = source.address;
     let mut copies = Vec::new();
@@ -135,12 +135,12 @@ fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<
         copies.push(copy);
     }
 
-    // A gateway must be on a subnet that the table has already.
+    // On-link routes first: the kernel refuses a gateway that the table has no route to.
     copies.sort_by_key(|route| route.gateway.is_some());
     copies
 }
 
-/// The default route by the gateway of an address, unless `table` has it or gets it from `main`.
+/// Returns the default route via the gateway of an address, unless `table` has it or gets it from `main`.
 fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Option<Route> {
     let gateway = source.gateway?;
     let exists =

@@ -1,4 +1,4 @@
-//! Sysctls.
+//! Writes and checks sysctls.
 
 use cni::Error;
 use model::{Change, LinkName, Netns, Sysctl};
@@ -19,8 +19,8 @@ pub(super) fn enable_arp_notify(session: &mut Session<'_>, link: &str) -> Result
     Ok(())
 }
 
-/// Enables IPv6 on a link and on lo where it is disabled. A look by netlink costs less than writing a file below
-/// `/proc/sys`, for which the kernel searches the links of all namespaces.
+/// Enables IPv6 on a link and on lo where it is disabled. Reading the state by netlink first costs less than writing a
+/// file below `/proc/sys`, for which the kernel searches the links of all namespaces.
 pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     for name in ["lo", link] {
         let found = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;

@@ -66,7 +66,7 @@ pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     }
 }
 
-/// Restores the settings of the link. Returns whether that is done; it is also done if the link no longer exists.
+/// Restores the saved settings of the link. Returns `true` on success, or if the link does not exist any more.
 fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> bool {
     match find_link(kernel, owner) {
         Ok(Some(found)) => {
@@ -102,7 +102,7 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Compares the settings. The errors are those of the reference plugin.
+/// Compares the sysctls and link settings with the configuration. The error messages match the reference plugin's.
 pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Error> {
     let kernel = &mut *session.kernel;
     let differs = |what: String, wanted: &dyn Display, have: &dyn Display| {

@@ -15,12 +15,12 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> R
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
 }
 
-/// Deletes those of a network on the host.
+/// Deletes a network's `unreachable` routes on the host.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
     delete(kernel, Netns::Host, |route| route.is_last_resort_of(network))
 }
 
-/// Deletes those of an attachment in its sandbox.
+/// Deletes an attachment's `unreachable` routes in its sandbox.
 pub(crate) fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Links that are up.
+//! Brings links up, and checks that they are up.
 
 use cni::Error;
 use model::{Change, LinkName, Netns};

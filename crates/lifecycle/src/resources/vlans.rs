@@ -20,7 +20,7 @@ pub(super) fn set(session: &mut Session<'_>, link: &str, vlans: &[VlanRange], ke
     Ok(())
 }
 
-/// Sets the VLANs of a port that is down. A port that is up has its VLANs, and containers use them.
+/// Sets the VLANs of a port that is down. A port that is up is already configured and in use, so it is not changed.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     link: &str,
@@ -34,9 +34,9 @@ pub(super) fn ensure(
     session.flush()
 }
 
-/// The port must have these VLANs, and no others unless it kept the bridge's default VLAN: an additional VLAN breaks
-/// the separation of networks. Ports without alias are from reference plugins, of which older ones (1.1.1) always keep
-/// the default VLAN.
+/// Checks that a bridge port has the given VLANs. An additional VLAN breaks the separation of networks, so it is an
+/// error unless `keep_default` is set. Ports without an alias are exempt: they come from the reference plugin, whose
+/// older versions (1.1.1) always keep the default VLAN.
 pub(super) fn check(
     session: &mut Session<'_>,
     link: &str,
@@ -65,7 +65,7 @@ pub(super) fn check(
     }
 }
 
-/// The single VLANs of some ranges. A later range replaces an earlier one, as in the kernel.
+/// Expands VLAN ranges into single VLANs, by ID. A later range replaces an earlier one, as in the kernel.
 fn expand(ranges: &[VlanRange]) -> BTreeMap<u16, PortVlan> {
     let each = |range: &VlanRange| {
         let native = range.native;

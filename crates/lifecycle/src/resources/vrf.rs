@@ -39,10 +39,11 @@ pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
     routes.into_iter().try_for_each(|route| move_route(session, Route { link: link.index, ..route }, table))
 }
 
-/// Moves a route of the table `main` to that of the VRF. A route of another table is created there again.
+/// Moves a route from the table `main` to the VRF's table. A route of any other table is restored in that same table.
 fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
     if route.table.is_none_or(|table| table == TABLE_MAIN) {
-        // The kernel keeps the next hop of an IPv6 route that has another one by another link.
+        // Delete the route explicitly: if it is a next hop of an IPv6 multipath route, the kernel has kept it in
+        // `main`.
         if route.dst.addr().is_ipv6() && route.gateway.is_some() {
             apply_all(session.kernel, Netns::Sandbox, &[Change::DeleteRoute(route.clone())], &[ESRCH])?;
         }
@@ -59,8 +60,8 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes a VRF with another table than the wanted one, if the endpoint's link is its only port: an earlier ADD has
-/// created it. Returns whether it did.
+/// Deletes the VRF if it has the wrong table and the endpoint's link is its only port, which means that an earlier ADD
+/// created it. Returns whether the VRF was deleted.
 fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
@@ -76,7 +77,7 @@ fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> 
     Ok(is_own)
 }
 
-/// The VRF, with its table. Creates it if it does not exist.
+/// Creates the VRF if it is missing, brings it up, and returns its link index and routing table.
 fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error> {
     let name = &port.vrf;
     if session.link(Netns::Sandbox, name)?.is_none() {
@@ -110,7 +111,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error
     Ok((link.index, table))
 }
 
-/// The first routing table that no VRF of the sandbox has.
+/// Returns the first routing table that no VRF of the sandbox has.
 fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
     let links = kernel.links(Netns::Sandbox, 0)?;
     let is_used =
@@ -118,8 +119,8 @@ fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
     Ok((1..).find(|table| !is_used(*table)).unwrap_or(1))
 }
 
-/// The addresses and routes that the kernel may delete when a link gets another master: it brings the link down and up.
-/// The routes to the subnets of its addresses are created again.
+/// Returns the IPv6 addresses and the routes that a link loses when it joins a VRF, because the kernel brings it down
+/// and up. Subnet routes are omitted: the kernel creates them again.
 fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Address>, Vec<Route>), Error> {
     let is_link_local = |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());
     let mut addresses = kernel.addresses(Netns::Sandbox, link.index)?;
@@ -131,13 +132,13 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
             && (is_link_local(&route.dst) || addresses.iter().any(|address| address.trunc() == route.dst.trunc()))
     };
     routes.retain(|route| !is_subnet(route));
-    // A gateway may need a route to it.
+    // On-link routes first: the kernel refuses a gateway that it has no route to.
     routes.sort_by_key(|route| route.gateway.is_some());
     addresses.retain(|address| address.addr().is_ipv6());
     Ok((addresses.into_iter().map(|address| Address::new(address, true)).collect(), routes))
 }
 
-/// Compares the master of the link. The plugin that has created the addresses and routes compares them.
+/// Checks that the link is a port of the VRF. Addresses and routes are checked by the plugin that has created them.
 pub(super) fn check(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
     let VrfPort { vrf: name, link, .. } = port;
     let vrf = session.link(Netns::Sandbox, name)?.ok_or_else(|| missing(format!("VRF {name} in the sandbox")))?;

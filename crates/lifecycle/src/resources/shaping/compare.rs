@@ -47,7 +47,7 @@ fn check_root(
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
         (RootQdisc::Htb { filters, .. }, Some((default, subnets, class))) => {
             let lacks = subnets.iter().find(|subnet| {
-                // The reference looks at the destination in both directions.
+                // The reference plugin's filters match the destination address in both directions, so accept that, too.
                 let same = |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == class;
                 !filters
                     .iter()

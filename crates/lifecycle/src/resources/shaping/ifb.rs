@@ -28,11 +28,11 @@ impl Ifb {
 /// Who created a link that has one of the names of an owner's ifb device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Creator {
-    /// We, for this owner.
+    /// cnm, for this endpoint.
     Owner,
-    /// The reference plugin, for the same container; it does not say for which interface.
+    /// The reference plugin, for the same container. The device does not record for which interface.
     Reference,
-    /// Another program.
+    /// Another program, or cnm for another endpoint.
     Other,
 }
 
@@ -48,8 +48,8 @@ fn creator(link: &Link, owner: &Owner) -> Creator {
     }
 }
 
-/// Creates the device, or returns the one of an earlier ADD. It is brought up when it has its queueing discipline,
-/// because changing the discipline of a device that is up takes some milliseconds.
+/// Creates the ifb device, or returns the device of an earlier ADD. The device stays down until it has its queueing
+/// discipline, because changing the discipline of a device that is up takes some milliseconds.
 pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result<Ifb, Error> {
     let spec = |name: String| LinkSpec {
         mtu: Some(mtu),
@@ -74,7 +74,7 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
     Err(refusal.map_or_else(|| Error::internal("no name for an ifb device"), Error::from))
 }
 
-/// The device of `owner`: ours, or the one that the reference plugin created for the container.
+/// Finds the ifb device of `owner`. Prefers cnm's device to a device that the reference plugin has created.
 pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>, Error> {
     let mut reference = None;
     for name in [owner.ifb_name(), owner.second_ifb_name()] {
@@ -88,8 +88,8 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
     Ok(reference)
 }
 
-/// Deletes the devices of `network` whose attachments are not `valid`. Those of the reference plugin do not say which
-/// network they belong to, and stay.
+/// Deletes the ifb devices of `network` whose attachments are not `valid`. The reference plugin's devices do not say
+/// which network they belong to, and stay.
 pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let keep: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
     let groups = [network_group(network), leaving_group(network)];
