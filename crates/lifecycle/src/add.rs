@@ -22,14 +22,14 @@ impl<D: Driver> Verbs<'_, D> {
 
         let link = endpoint::create(kernel, &mut state, &network, owner, endpoint.link.as_ref())?;
 
-        let attachment = Attachment { driver, network: &network, endpoint: &endpoint, owner, sandbox, link, request };
-        let outcome = attachment.configure(kernel, &mut state, ipam);
+        let pending = PendingAdd { driver, network: &network, endpoint: &endpoint, owner, sandbox, link, request };
+        let outcome = pending.configure(kernel, &mut state, ipam);
         outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, owner, link)))
     }
 }
 
 /// An ADD in progress: the endpoint's link exists, but is not configured yet.
-struct Attachment<'a, D> {
+struct PendingAdd<'a, D> {
     driver: &'a D,
     network: &'a Network,
     endpoint: &'a Endpoint,
@@ -40,7 +40,7 @@ struct Attachment<'a, D> {
     request: Option<&'a Request>,
 }
 
-impl<D: Driver> Attachment<'_, D> {
+impl<D: Driver> PendingAdd<'_, D> {
     /// Gets addresses from the IPAM plugin, configures the endpoint with them, and returns the result of ADD.
     fn configure(
         &self,

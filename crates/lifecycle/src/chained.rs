@@ -130,11 +130,12 @@ pub fn check_chained<C: Chained>(
     resources::check_all(session, &adjustment.endpoint)?;
 
     let mut intents = firewall::intents(&adjustment.endpoint);
-    for intent in intents.iter_mut().filter(|_| is_of_reference) {
-        if let Intent::Publish(publication) = intent
+    for intent in &mut intents {
+        if is_of_reference
+            && let Intent::Publish(publication) = intent
             && publication.backend == Backend::Iptables
         {
-            // The reference plugin has fewer rules than ours for packets that are masqueraded.
+            // Do not expect cnm's masquerading rules: the reference plugin creates fewer rules.
             publication.masquerade = Hairpin::Off;
         }
     }

@@ -12,7 +12,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
     let mut links = kernel.select_links(&is_selected)?;
 
-    let (mut existing, mut in_sandboxes) = (HashSet::new(), Vec::new());
+    let mut existing = HashSet::new();
+    let mut in_sandboxes = Vec::new();
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // Record which namespaces exist. While the kernel deletes a namespace, it lists no links in it, but still lists
         // their veth peers on the host.

@@ -85,10 +85,14 @@ pub(crate) fn undo<D: Driver>(
         Some(_) => {
             let link = link.map(|index| Link { index, ..Link::default() });
             let network = driver.network();
-            let with_entries = link.as_ref().filter(|_| network.bridge_entries.is_some());
-            // Its alias has the addresses of the entries.
-            let created = with_entries
-                .and_then(|link| kernel.link(Netns::Host, &LinkName::Index(link.index)).unwrap_or_default());
+            // Read the link before deleting it: its alias has the addresses of the bridge's neighbour entries.
+            let created = if let Some(link) = &link
+                && network.bridge_entries.is_some()
+            {
+                kernel.link(Netns::Host, &LinkName::Index(link.index)).unwrap_or_default()
+            } else {
+                None
+            };
 
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {

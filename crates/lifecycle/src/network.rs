@@ -77,7 +77,8 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
 /// Deletes everything that cnm has created for the network, also links that its configuration no longer names. If an
 /// endpoint is left on a bridge that the configuration named before, nothing is deleted.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
-    let (group, is_created) = (network_group(name), created_for(name));
+    let group = network_group(name);
+    let is_created = created_for(name);
     let links = kernel.select_links(&|link| link.group == group || is_created(link))?;
     if links.iter().any(|link| link.group == group) {
         return Ok(());
@@ -111,16 +112,19 @@ pub(crate) fn delete_unused_links(
 /// Deletes links of a network whose endpoints are in the sandboxes: all links that cnm has created for the network,
 /// then parents that nothing uses any more. A parent may have been created for another network.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
-    let (links, is_created) = (kernel.links(Netns::Host, 0)?, created_for(name));
+    let links = kernel.links(Netns::Host, 0)?;
+    let is_created = created_for(name);
     let is_named = |link: &Link| {
-        let named = |resource: &SharedResource| matches!(resource, SharedResource::Parent { created_as: Some(spec), .. } if spec.name == link.name);
-        resources.iter().any(named)
+        resources.iter().any(|resource| match resource {
+            SharedResource::Parent { created_as: Some(spec), .. } => spec.name == link.name,
+            _ => false,
+        })
     };
-    let (vlans, others): (Vec<&Link>, Vec<&Link>) =
+    let (vlans, non_vlans): (Vec<&Link>, Vec<&Link>) =
         links.iter().partition(|link| matches!(link.kind, LinkKind::Vlan { .. }));
     let mut failures = Failures::default();
     // The kernel deletes the host's macvlan with the dummy that is its parent.
-    let created: Vec<&Link> = others.into_iter().filter(|link| is_created(link)).collect();
+    let created: Vec<&Link> = non_vlans.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
     for vlan in vlans.into_iter().filter(|link| is_created(link) || is_named(link)) {
         failures.add(parent::delete_unused(kernel, vlan));
@@ -133,15 +137,17 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
     ports.retain(|port| port.group != leaving_group(name));
-    let (shared, others): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.group == shared_group(name));
+    let (shared, other_ports): (Vec<&Link>, Vec<&Link>) =
+        ports.iter().partition(|port| port.group == shared_group(name));
     // Keep the bridge if this fails: the next attempt finds the ports through the bridge.
     delete_links(kernel, &shared)?;
-    if others.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
+    if other_ports.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
 }
 
 /// Returns a predicate for the links that cnm has created for the network. They are recognised by their alias, or by
 /// their link group if the process was killed before it set the alias.
 pub(crate) fn created_for(network: &str) -> impl Fn(&Link) -> bool + use<> {
-    let (alias, group) = (Owner::network_alias(network), shared_group(network));
+    let alias = Owner::network_alias(network);
+    let group = shared_group(network);
     move |link| link.alias == alias || (link.alias.is_empty() && link.group == group)
 }

@@ -39,7 +39,10 @@ impl<D: Driver> Verbs<'_, D> {
 
         let leased = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
-            Some(ipam) => Ok(restore_lease(ipam)?),
+            Some(ipam) => {
+                restore_lease(ipam)?;
+                Ok(())
+            }
             None => Ok(()),
         };
         // Without a DHCP lease, the sandbox must not get the address. Still repair the host: the path to the DHCP
@@ -83,7 +86,8 @@ impl Attached<'_> {
         let port = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
-        let (mut link_resources, mut lease_resources) = (endpoint.resources.clone(), join.endpoint.clone());
+        let mut link_resources = endpoint.resources.clone();
+        let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
             rename_link(&mut link_resources, &link.name, &port);

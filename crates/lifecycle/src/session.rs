@@ -198,7 +198,10 @@ impl<'kernel> Session<'kernel> {
     /// sysctls of the host may protect it from containers, so they are skipped only if the link has IPv6 disabled. The
     /// exception is `accept_dad`, which only speeds up the first connection.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
-        let Some((directory, name)) = sysctl.key.rsplit_once('/').filter(|_| sysctl.optional) else { return Ok(false) };
+        if !sysctl.optional {
+            return Ok(false);
+        }
+        let Some((directory, name)) = sysctl.key.rsplit_once('/') else { return Ok(false) };
         if sysctl.netns == Netns::Sandbox || name == "accept_dad" {
             return Ok(true);
         }

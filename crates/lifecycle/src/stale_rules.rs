@@ -81,9 +81,11 @@ fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwn
     for user in users {
         let device = find_device(kernel, &links, &user)?;
         let is_gone = device.is_none_or(|device| !may_be_behind(&links, device, &user));
-        let is_own = user.is_traceable || (device.is_some() && marks.has_network_of(&user.id));
-        let is_placed = user.device.is_some() || user.address.is_some() || matches!(user.id, RuleOwnerId::Network(_));
-        *is_stale.entry(user.id).or_insert(true) &= is_gone && is_placed && (is_own || untraceable == Untraceable::All);
+        let is_managed = user.is_traceable || (device.is_some() && marks.has_network_of(&user.id));
+        let may_delete = is_managed || untraceable == Untraceable::All;
+        let has_location =
+            user.device.is_some() || user.address.is_some() || matches!(user.id, RuleOwnerId::Network(_));
+        *is_stale.entry(user.id).or_insert(true) &= is_gone && has_location && may_delete;
     }
     let mut stale = Vec::from_iter(is_stale.into_iter().filter_map(|(id, is_stale)| is_stale.then_some(id)));
     if stale.is_empty() {
@@ -98,7 +100,10 @@ fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwn
         }
         false
     })?;
-    stale.retain(|id| searched != SearchResult::Unknown && !marks.has(id));
+    if searched == SearchResult::Unknown {
+        return Ok(Vec::new());
+    }
+    stale.retain(|id| !marks.has(id));
     Ok(stale)
 }
 
@@ -118,7 +123,9 @@ struct Marks {
 impl Marks {
     fn add(&mut self, link: &Link) {
         self.groups.insert(link.group);
-        self.overlays.extend(matches!(link.kind, LinkKind::Vxlan(_)).then_some(link.group));
+        if matches!(link.kind, LinkKind::Vxlan(_)) {
+            self.overlays.insert(link.group);
+        }
         if let Some(tag) = OwnerTag::read(&link.alias) {
             self.containers.insert((link.group, Owner::of_alias(&link.alias).map(|owner| owner.container)));
             self.networks.insert(tag.network.clone());
@@ -191,10 +198,10 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
         }
         // Ignore the network's name: Multus passes different names to the driver and to the chained plugins.
         (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
-            OwnerTag::read(alias).is_none_or(|one| one.endpoint == tag.endpoint)
+            OwnerTag::read(alias).is_none_or(|port_tag| port_tag.endpoint == tag.endpoint)
         }
         (RuleOwnerId::Container(owner), Some(alias)) => {
-            Owner::of_alias(alias).is_none_or(|one| one.container == owner.container)
+            Owner::of_alias(alias).is_none_or(|port_owner| port_owner.container == owner.container)
         }
         _ => ports().any(may_be_foreign_endpoint),
     }
@@ -216,5 +223,5 @@ fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>,
             return Ok(Some(route.link));
         }
     }
-    Ok(kernel.all_addresses(Netns::Host)?.iter().find(|(_, own)| own.contains(&address)).map(|(index, _)| *index))
+    Ok(kernel.all_addresses(Netns::Host)?.iter().find(|(_, subnet)| subnet.contains(&address)).map(|(index, _)| *index))
 }

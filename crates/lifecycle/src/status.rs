@@ -36,7 +36,8 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
 
-        let (network, endpoint) = (driver.network(), driver.endpoint(&Owner::new("", "", ""), Mac([0; 6])));
+        let network = driver.network();
+        let endpoint = driver.endpoint(&Owner::new("", "", ""), Mac([0; 6]));
         report(problems, check_links(kernel, &network, endpoint.link.as_ref(), problems))?;
         ipam.map_or(Ok(()), Ipam::status)
     }
@@ -171,7 +172,7 @@ fn check_parent(
     endpoint: Option<&LinkSpec>,
 ) -> Result<(), Error> {
     let is_missing = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none();
-    if let Some(vlan) = created_as.filter(|_| is_missing) {
+    if is_missing && let Some(vlan) = created_as {
         // ADD creates the VLAN interface with the MTU of its parent, and cannot bring it up while that is down.
         check_kernel_features(kernel, KernelFeature::of_link(&vlan.kind))?;
         let parent = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
@@ -181,9 +182,11 @@ fn check_parent(
     let parent = find_parent(kernel, name)?;
     check_mtu(mtu, parent.mtu).map_err(not_available)?;
     if let Some(link) = endpoint {
-        let (mut state, place) = (CallState::default(), Parent { name: name.to_owned(), netns: Netns::Host });
-        let conflict = find_conflict(&mut Session::new(kernel, &mut state), &link.kind, &place);
-        conflict.map_or(Ok(()), |conflict| Err(not_available(conflict)))?;
+        let mut state = CallState::default();
+        let place = Parent { name: name.to_owned(), netns: Netns::Host };
+        if let Some(conflict) = find_conflict(&mut Session::new(kernel, &mut state), &link.kind, &place) {
+            return Err(not_available(conflict));
+        }
     }
     refuse_down(&parent)
 }

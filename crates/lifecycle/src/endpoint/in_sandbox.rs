@@ -39,7 +39,7 @@ pub(crate) fn delete(
         Err(error) => failures.add(Err(error)),
     }
     let metric = owner.route_metric();
-    failures.add(delete_routes(kernel, network, &|found| found == metric));
+    failures.add(delete_routes(kernel, network, &|route_metric| route_metric == metric));
     if failures.or_default(may_have_links(kernel, network)) {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
@@ -82,7 +82,8 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
 /// Deletes the endpoint's link in whatever namespace it is: the container may have moved it. A link of the network
 /// without alias belongs to an ADD that was killed, because every ADD holds the host lock until the alias is set.
 fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &LinkSpec) -> Result<(), Error> {
-    let (tag, group) = (owner.tag(), network_group(&owner.network));
+    let tag = owner.tag();
+    let group = network_group(&owner.network);
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     delete_others(lock.kernel(), spec.kind.name(), &|link| match OwnerTag::read(&link.alias) {
         Some(other) => other == tag,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use cni::Error;
 use ipnet::IpNet;
 use model::errno::{EADDRNOTAVAIL, EEXIST};
-use model::{Address, Change, Kernel, LinkKind, LinkName, Netns, Route};
+use model::{Address, Change, Kernel, Link, LinkKind, LinkName, Netns, Route};
 
 use crate::advice::explain;
 use crate::errors::{apply_all, is_different, missing};
@@ -13,6 +13,15 @@ use crate::session::Session;
 
 /// `RT_SCOPE_LINK`: the destinations are on the link.
 const SCOPE_LINK: u8 = 253;
+
+/// What to do if a link already has an address that conflicts with a new address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnConflict {
+    /// Keep the old address, and return an error.
+    Fail,
+    /// Delete the old address (`forceAddress`).
+    Replace,
+}
 
 pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: Address) -> Result<(), Error> {
     let index = session.index(netns, link)?;
@@ -22,7 +31,12 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
 
 /// Adds a network's address, such as its gateway, to a host link. Conflicts are searched for only if the address was
 /// missing, so every ADD after the first costs one request (EEXIST).
-pub(super) fn ensure(session: &mut Session<'_>, name: &str, address: Address, force: bool) -> Result<(), Error> {
+pub(super) fn ensure(
+    session: &mut Session<'_>,
+    name: &str,
+    address: Address,
+    on_conflict: OnConflict,
+) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
         // Checked before the address exists, because it could cut the host off.
@@ -34,7 +48,7 @@ pub(super) fn ensure(session: &mut Session<'_>, name: &str, address: Address, fo
         Err(error) => return Err(explain(session.link_of(Netns::Host, &change), Netns::Host, &change, error)),
         Ok(()) => {}
     }
-    let outcome = resolve_conflicts(session, name, index, address, force);
+    let outcome = resolve_conflicts(session, name, index, address, on_conflict);
     if outcome.is_err() {
         // Ignore an error of the rollback, so that the conflict is reported.
         let _ = session.apply(Netns::Host, Change::DeleteAddress(LinkName::Index(index), address));
@@ -49,7 +63,7 @@ fn resolve_conflicts(
     name: &str,
     index: u32,
     address: Address,
-    force: bool,
+    on_conflict: OnConflict,
 ) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let net = address.net;
@@ -59,7 +73,7 @@ fn resolve_conflicts(
         if other == net || no_conflict {
             continue;
         }
-        if !force {
+        if on_conflict == OnConflict::Fail {
             return Err(Error::config(format!(
                 "failed to set bridge addr: {name:?} already has an IP address different from {net}"
             ))
@@ -70,7 +84,7 @@ fn resolve_conflicts(
         let delete = Change::DeleteAddress(LinkName::Index(index), Address::new(other, false));
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
     }
-    if force {
+    if on_conflict == OnConflict::Replace {
         // Add the address again: with a subnet's primary address, the kernel also deletes the secondary addresses.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
@@ -143,6 +157,12 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
         return Ok(());
     }
     let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.unwrap_or_default();
+    refuse_duplicate(kernel, name, &link, address)?;
+    refuse_overlap(kernel, name, &link, address)
+}
+
+/// Fails if a host link other than `link` already has `address`.
+fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address.addr())?
         && route.local
         && route.link != link.index
@@ -159,6 +179,11 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
         return Err(Error::config(format!("{what} {} of {name:?} is taken: {holder:?} has it", address.addr()))
             .with_details("give this network a subnet of its own, or remove the other one"));
     }
+    Ok(())
+}
+
+/// Fails if the subnet of `address` would divert the traffic of an address or default gateway on another host link.
+fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
     if address.prefix_len() == address.max_prefix_len() {
         return Ok(());
     }

@@ -14,7 +14,8 @@ use crate::session::Session;
 
 pub(super) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
-    let (bridge, port) = (session.index(Netns::Host, bridge)?, session.index(Netns::Host, port)?);
+    let bridge = session.index(Netns::Host, bridge)?;
+    let port = session.index(Netns::Host, port)?;
     let mac = mac_of(session, link)?;
     // The forwarding entry is first, so a control plane that sees a neighbour also finds its port.
     session.queue(Netns::Host, Change::SetFdb(LinkName::Index(port), FdbEntry { mac, vtep: None }));
@@ -41,8 +42,8 @@ pub(super) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
 
 /// Returns the MAC address of the endpoint's link in the sandbox.
 fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
-    let found = session.link(Netns::Sandbox, link)?;
-    found.and_then(|link| link.mac).ok_or_else(|| missing(format!("interface {link} in the sandbox")))
+    let mac = session.link(Netns::Sandbox, link)?.and_then(|link| link.mac);
+    mac.ok_or_else(|| missing(format!("interface {link} in the sandbox")))
 }
 
 /// Deletes the neighbour entries of an endpoint.

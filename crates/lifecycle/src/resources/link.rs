@@ -134,8 +134,11 @@ pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> R
 /// Looks up a shared link by its name. A veth pair is also found by the name of its other end (`cni0.100`): the
 /// reference plugin gives the bridge's end a random name.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
-    let link = session.link(Netns::Host, &spec.name)?;
-    let Some(peer) = spec.peer.as_ref().filter(|_| link.is_none()) else { return Ok(link) };
+    if let Some(link) = session.link(Netns::Host, &spec.name)? {
+        return Ok(Some(link));
+    }
+
+    let Some(peer) = &spec.peer else { return Ok(None) };
 
     let Some(peer @ Link { kind: LinkKind::Veth, parent_netns: None, .. }) = session.link(Netns::Host, &peer.name)?
     else {
@@ -210,7 +213,9 @@ pub(crate) fn foreign_links(
             Some(link) => !is_created_by_us(&link),
             None => OwnerTag::foreign_links(alias).any(|name| name == spec.name),
         };
-        names.extend(is_foreign.then(|| spec.name.clone()));
+        if is_foreign {
+            names.push(spec.name.clone());
+        }
     }
     Ok(names)
 }

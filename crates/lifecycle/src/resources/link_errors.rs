@@ -55,7 +55,10 @@ fn vlan_taken(session: &mut Session<'_>, parent: &str, id: u16, error: KernelErr
 
 /// Returns the error for a VNI that another VXLAN device has.
 fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: KernelError) -> Error {
-    let has_vni = |link: &&Link| matches!(&link.kind, LinkKind::Vxlan(other) if (other.vni, other.port) == (wanted.vni, wanted.port));
+    let has_vni = |link: &&Link| match &link.kind {
+        LinkKind::Vxlan(vxlan) => vxlan.vni == wanted.vni && vxlan.port == wanted.port,
+        _ => false,
+    };
     let links = session.kernel.links(Netns::Host, 0).unwrap_or_default();
     let Some(holder) = links.iter().find(has_vni) else { return Error::from(error) };
     let owner = other_network(holder, network).map(|owner| format!(" of {owner}")).unwrap_or_default();

@@ -32,6 +32,7 @@ use model::{Change, LinkLifetime, Netns, Resource, SharedResource};
 
 use crate::errors::is_different;
 use crate::session::Session;
+use address::OnConflict;
 
 /// Creates the resources of an endpoint, in order. The firewall rules are installed by [`firewall::install`], all at
 /// once.
@@ -79,7 +80,10 @@ pub(crate) fn ensure_all(
             }
             SharedResource::Port { link, flags } => port::ensure(session, link, *flags)?,
             SharedResource::Vlans { link, vlans, keep_default } => vlans::ensure(session, link, vlans, *keep_default)?,
-            SharedResource::Address { link, address, force } => address::ensure(session, link, *address, *force)?,
+            SharedResource::Address { link, address, force } => {
+                let on_conflict = if *force { OnConflict::Replace } else { OnConflict::Fail };
+                address::ensure(session, link, *address, on_conflict)?;
+            }
             SharedResource::Up { link } => up::ensure(session, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::ensure(session, sysctl)?,
             SharedResource::IpForwarding { family } => ip_forwarding::ensure(session, *family)?,
@@ -187,7 +191,7 @@ pub(crate) fn repair_all_shared(
         session.forget();
         if let SharedResource::Address { link, address, force: _ } = resource {
             // Ignore `forceAddress`: a repair must not delete other addresses.
-            address::ensure(session, link, *address, false)?;
+            address::ensure(session, link, *address, OnConflict::Fail)?;
             address::repair(session, Netns::Host, link, *address)?;
         } else {
             ensure_all(session, network, lifetime, single)?;

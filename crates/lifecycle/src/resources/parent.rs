@@ -35,7 +35,9 @@ pub(super) fn ensure(
             );
         }
     };
-    if let Some(spec) = created_as.filter(|_| is_created_by_us(&link)) {
+    if let Some(spec) = created_as
+        && is_created_by_us(&link)
+    {
         complete(session, network, &link, spec)?;
     }
     check_mtu(mtu, link.mtu)

@@ -168,13 +168,17 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
     if let Some(port) = failures.or_default(find_remaining_port(kernel, owner)) {
         let mut changes = vec![QdiscChange::DeleteTbf, QdiscChange::DeleteHtb];
         // Only an attachment with an ifb device has created the ingress discipline.
-        changes.extend(ifb.as_ref().map(|_| QdiscChange::DeleteIngress));
+        if ifb.is_some() {
+            changes.push(QdiscChange::DeleteIngress);
+        }
         let changes: Vec<Change> =
             changes.into_iter().map(|traffic| Change::Qdisc(LinkName::Index(port), traffic)).collect();
         failures.add(delete_all(kernel, &changes));
     }
     // After a failure, keep the ifb device: the next DEL deletes the ingress qdisc only if the device exists.
-    if let Some(ifb) = ifb.filter(|_| failures.is_empty()) {
+    if let Some(ifb) = ifb
+        && failures.is_empty()
+    {
         failures.add(delete_all(kernel, &[Change::DeleteLink(LinkName::Index(ifb.index))]));
     }
     failures.into_result()
@@ -182,8 +186,8 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
 
 /// Returns the index of the host's veth, found by cnm's name for it or through its peer in the sandbox.
 fn find_remaining_port(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
-    if let Some(own) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
-        return Ok(Some(own.index));
+    if let Some(port) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
+        return Ok(Some(port.index));
     }
     if !kernel.has_sandbox() {
         return Ok(None);

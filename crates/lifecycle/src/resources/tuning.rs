@@ -43,7 +43,8 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
 
 /// Saves the settings of `link` that will change, unless the file has them already.
 fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Error> {
-    let (directory, name) = (&tuning.directory, SavedAttributes::file_name(&tuning.owner));
+    let directory = &tuning.directory;
+    let name = SavedAttributes::file_name(&tuning.owner);
     let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();

@@ -9,10 +9,18 @@ use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
+/// A VRF device in the sandbox.
+struct Vrf {
+    /// The device's link index.
+    index: u32,
+    /// The VRF's routing table.
+    table: u32,
+}
+
 /// Creates the VRF if it is missing, and makes the link its port. Each step can be repeated.
 pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
     let was_port = delete_own(session, port)?;
-    let (vrf, table) = ensure(session, port)?;
+    let Vrf { index: vrf, table } = ensure(session, port)?;
     let Some(link) = session.link(Netns::Sandbox, &port.link)? else {
         return Err(Error::internal(format!("could not get link by name {}", port.link))
             .with_details("list vrf after the plugin that creates the interface"));
@@ -78,7 +86,7 @@ fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> 
 }
 
 /// Creates the VRF if it is missing, brings it up, and returns its link index and routing table.
-fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error> {
+fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
     let name = &port.vrf;
     if session.link(Netns::Sandbox, name)?.is_none() {
         let table = match port.table {
@@ -108,7 +116,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<(u32, u32), Error
     if !link.up {
         session.apply(Netns::Sandbox, Change::Up(LinkName::Index(link.index), true))?;
     }
-    Ok((link.index, table))
+    Ok(Vrf { index: link.index, table })
 }
 
 /// Returns the first routing table that no VRF of the sandbox has.
