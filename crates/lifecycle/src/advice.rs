@@ -27,7 +27,7 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
     }
     let advice = match (errno, change) {
         (EADDRINUSE, Change::Up(..)) if netns == Netns::Sandbox => {
-            "another interface on the same master, or the master itself, has this MAC address: ask for another"
+            "another interface on the same master, or the master itself, has this MAC address: ask for another MAC address"
         }
         (EINVAL, Change::AddAddress(_, address))
             if address.net.addr().is_ipv6() && link.is_some_and(|link| (1..IPV6_MTU).contains(&link.mtu)) =>
@@ -36,7 +36,7 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
         }
         // EACCES means that IPv6 is disabled. A missing CAP_NET_ADMIN would cause EPERM.
         (EACCES, Change::AddAddress(_, address)) if address.net.addr().is_ipv6() => {
-            "IPv6 is disabled there: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam"
+            "IPv6 is disabled on the interface: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam"
         }
         (ENETUNREACH | EHOSTUNREACH, Change::AddRoute(route)) if route.gateway.is_some() => {
             "the gateway must be in a subnet that the interface has an address of: correct the route, or the gateway, in ipam"

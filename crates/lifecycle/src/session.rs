@@ -187,7 +187,7 @@ impl<'kernel> Session<'kernel> {
                     return Ok(());
                 }
                 Err(Error::from(error).with_details(
-                    "mount /proc/sys read-write, or set the sysctl before (for a new interface: that of \"default\")",
+                    "mount /proc/sys read-write, or set the sysctl beforehand (for a new interface, under conf/default)",
                 ))
             }
             other => Ok(other?),

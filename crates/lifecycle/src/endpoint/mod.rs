@@ -168,7 +168,7 @@ fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: 
             "container {} is already attached to network {} as {}: {error}",
             owner.container, owner.network, owner.ifname
         ))
-        .with_details("call DEL for it first"),
+        .with_details("disconnect the container from this network first (call DEL)"),
         Ok(None) if matches!(spec.kind, LinkKind::Vlan { .. }) => vlan_taken(session, spec, error),
         Ok(None) => Error::internal(format!(
             "container veth name ({:?}) peer provided ({:?}) already exists",

@@ -42,7 +42,7 @@ pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str)
 fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
     let missing = || {
         Error::internal(format!("failed to find host device: there is no interface {device}"))
-            .with_details("another container may have it; see: ip link show")
+            .with_details("another container may be using the interface; see: ip link show")
     };
     let name = match kernel.link(Netns::Host, &LinkName::Name(device.to_owned()))? {
         Some(link) => match HostSettings::read(&link.alias) {
@@ -145,5 +145,5 @@ fn refuse_taken(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     }
     let error = KernelError::new(format!("give {name} back to the host"), EEXIST, "another interface has its name");
     Err(Error::from(error)
-        .with_details(format!("rename the other one, and call DEL again: ip link set {name} name NAME")))
+        .with_details(format!("rename the other interface, and call DEL again: ip link set {name} name NAME")))
 }

@@ -177,7 +177,7 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
             "the address"
         };
         return Err(Error::config(format!("{what} {} of {name:?} is taken: {holder:?} has it", address.addr()))
-            .with_details("give this network a subnet of its own, or remove the other one"));
+            .with_details("give this network a subnet of its own, or remove the address from the other interface"));
     }
     Ok(())
 }

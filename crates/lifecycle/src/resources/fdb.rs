@@ -42,7 +42,7 @@ pub(super) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry],
         return Err(missing(object(lost)));
     }
     match have.iter().find(|entry| entry.floods_to().is_some() && !entries.contains(entry)) {
-        Some(other) if exact => Err(drift(object(other), "floods to a host that is no peer")),
+        Some(other) if exact => Err(drift(object(other), "floods to a host that is no peer of this network")),
         Some(_) | None => Ok(()),
     }
 }

@@ -235,8 +235,9 @@ pub(crate) fn require_foreign(
             Some(link) if spec.up && !link.up => ("is down", "bring it up"),
             Some(_) => continue,
         };
-        return Err(drift(format!("{} {} on the host", spec.kind.name(), spec.name), state)
-            .with_details(format!("cnm has not created it, and waits for it: {action}")));
+        return Err(drift(format!("{} {} on the host", spec.kind.name(), spec.name), state).with_details(format!(
+            "cnm has not created it, so cnm does not restore this interface but waits for it: {action}"
+        )));
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
             spec.name
         )
     } else if !link.is_a(&spec.kind) {
-        format!("this network needs a {} of this name: rename or remove what has it", spec.kind.name())
+        format!("this network needs a {} of this name: rename or remove the existing interface", spec.kind.name())
     } else {
         String::new()
     };
@@ -127,7 +127,7 @@ fn other_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let (this, other) = if kind == "macvlan" { ("a macvlan", "an ipvlan") } else { ("an ipvlan", "a macvlan") };
     Error::internal(format!("failed to create {kind}: {parent} has another use")).with_details(format!(
-        "a bridge port or the parent of {other} cannot be the master of {this}; name the bridge itself, see: ip -d link show {parent}"
+        "a bridge port or the parent of {other} cannot be the master of {this}; for a bridge port, name the bridge itself as master; see: ip -d link show {parent}"
     ))
 }
 
@@ -146,7 +146,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
         None => format!("the macvlan {}", user.name.escape_debug()),
     };
     Some(Error::config(format!("mode passthru: {} is already in use by {who}", parent.name)).with_details(
-        "a macvlan in mode passthru must be the only one on its parent; DEL the other, or use another mode",
+        "a macvlan in mode passthru must be the only one on its parent; disconnect the other container, or use another mode",
     ))
 }
 

@@ -26,7 +26,7 @@ pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Er
 pub(super) fn check_alone(session: &mut Session<'_>) -> Result<(), Error> {
     let links = session.kernel.links(Netns::Sandbox, 0)?;
     if let Some(link) = links.iter().find(|link| link.name != "lo" && link.up) {
-        return Err(drift(format!("link {} in the sandbox", link.name), "is there, but this network has none but lo"));
+        return Err(drift(format!("link {} in the sandbox", link.name), "is up, but this network allows only lo"));
     }
     let lo = session.kernel.link(Netns::Sandbox, &LinkName::Name("lo".into()))?;
     lo.map(drop).ok_or_else(|| missing("link lo in the sandbox"))

@@ -115,7 +115,8 @@ fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAdd
 fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
     let ifname = &shaping.owner.ifname;
     if shaping.ports.is_empty() {
-        return Err(Error::config("no interfaces provided").with_details("prevResult.interfaces has none of the host"));
+        return Err(Error::config("no interfaces provided")
+            .with_details("prevResult.interfaces lists no host interface; list bandwidth after bridge or ptp"));
     }
     let inner = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
     let advice = "only a veth can be limited: chain it after bridge or ptp";
@@ -141,7 +142,7 @@ fn delete_own(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelE
     let foreign = match (root, ingress) {
         (RootQdisc::Other(kind), _) => Some(format!("the root discipline {kind}")),
         (_, Some(ingress)) if ingress.kind != "ingress" || ingress.others != 0 => {
-            Some(format!("the discipline {} with filters of others", ingress.kind))
+            Some(format!("the discipline {} with another program's filters", ingress.kind))
         }
         _ => None,
     };

@@ -24,7 +24,8 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     let kernel = &mut *session.kernel;
     for (key, value) in &tuning.variables {
         kernel.set_sysctl(Netns::Sandbox, key, value).map_err(|error| match error.errno {
-            ENOENT => Error::config(error.to_string()).with_details(format!("sysctl: the kernel has no {key} there")),
+            ENOENT => Error::config(error.to_string())
+                .with_details(format!("sysctl: the kernel has no {key} in the container's network namespace")),
             _ => Error::from(error),
         })?;
     }

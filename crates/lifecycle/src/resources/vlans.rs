@@ -46,7 +46,7 @@ pub(super) fn check(
     let differs = |difference: String| Err(drift(format!("bridge port {link} on the host"), difference));
     let Some(port) = session.link(Netns::Host, link)? else { return differs("is missing".into()) };
     if port.port.is_none() {
-        return differs("is no port of a bridge any more".into());
+        return differs("is not attached to a bridge".into());
     }
     let have = session.kernel.vlans(Netns::Host, port.index)?;
     let wanted = expand(vlans);
@@ -59,7 +59,7 @@ pub(super) fn check(
     }
     match have.iter().find(|vlan| !wanted.contains_key(&vlan.id)) {
         Some(other) if !keep_default && !port.alias.is_empty() => {
-            differs(format!("has {other}, too, which is not wanted"))
+            differs(format!("has {other}, too, which is not configured"))
         }
         Some(_) | None => Ok(()),
     }

@@ -109,7 +109,11 @@ fn add_explains_a_sysctl_that_the_kernel_does_not_have() {
         directory: String::new(),
     }));
     let error = driver.add(&mut FakeKernel::new()).unwrap_err();
-    assert_says(&error, "net/ipv4/conf/eth7/arp_filter", "the kernel has no net/ipv4/conf/eth7/arp_filter there");
+    assert_says(
+        &error,
+        "net/ipv4/conf/eth7/arp_filter",
+        "the kernel has no net/ipv4/conf/eth7/arp_filter in the container",
+    );
 }
 
 #[test]
@@ -130,7 +134,7 @@ fn add_explains_an_interface_name_that_is_taken_in_the_sandbox() {
         let mut memory = host();
         driver.add(&mut memory).unwrap();
         let error = driver.add(&mut memory).unwrap_err();
-        assert_says(&error, "container c0ffee is already attached to network web as eth0", "call DEL for it first");
+        assert_says(&error, "container c0ffee is already attached to network web as eth0", "disconnect the container");
     }
 }
 
@@ -312,7 +316,11 @@ fn add_explains_a_second_macvlan_on_the_parent_of_one_in_mode_passthru() {
 
         change_in(&mut memory, netns, Change::Alias(name("other"), Owner::new("db", "decaf", "eth1").alias(&[])));
         let error = driver.add(&mut memory).unwrap_err();
-        assert_says(&error, "in use by the endpoint with net: db, if: eth1, id: decaf", "DEL the other");
+        assert_says(
+            &error,
+            "in use by the endpoint with net: db, if: eth1, id: decaf",
+            "disconnect the other container",
+        );
     }
 }
 
@@ -327,7 +335,7 @@ fn add_explains_a_second_macvlan_if_the_master_is_a_macvlan() {
     assert_says(
         &driver.add(&mut memory).unwrap_err(),
         "mode passthru: other is already in use by the macvlan other",
-        "DEL the other",
+        "disconnect the other container",
     );
 }
 

@@ -59,7 +59,7 @@ fn check_reports_additional_and_missing_vlans() {
     let own = |keep_default| vec![Resource::Vlans { link: port.clone(), vlans: vec![vlan(5)], keep_default }];
     let one_more = || Change::AddVlan(name(&port), vlan(7));
     let seven = PortVlan { id: 7, pvid: false, untagged: false };
-    let difference = format!("bridge port {port} on the host has {seven}, too, which is not wanted");
+    let difference = format!("bridge port {port} on the host has {seven}, too, which is not configured");
     assert_reported(vec![], own(false), (Netns::Host, vec![one_more()]), &difference);
     assert_reported(vec![], own(true), (Netns::Host, vec![one_more()]), "");
     // A port without alias is from the reference plugin.
