@@ -118,7 +118,7 @@ pub fn check_chained<C: Chained>(
     previous: AddResult,
     scope: Scope,
 ) -> Result<(), Error> {
-    let is_of_reference = on_host::is_of_reference(&previous);
+    let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
     let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
     scope.limit(&mut adjustment.endpoint);
 
@@ -131,7 +131,7 @@ pub fn check_chained<C: Chained>(
 
     let mut intents = firewall::intents(&adjustment.endpoint);
     for intent in &mut intents {
-        if is_of_reference
+        if is_from_reference_plugin
             && let Intent::Publish(publication) = intent
             && publication.backend == Backend::Iptables
         {

@@ -70,22 +70,23 @@ fn delete_selected(
 }
 
 fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
-    let mut users = kernel.firewall().rule_owners()?;
+    let mut rule_owners = kernel.firewall().rule_owners()?;
     let links = kernel.select_links(&|_| true)?;
     let mut marks = Marks::default();
     links.iter().for_each(|link| marks.add(link));
-    users.retain(|user| !marks.has(&user.id));
+    rule_owners.retain(|rule_owner| !marks.has(&rule_owner.id));
 
     // An owner is listed once for each port and address. Its rules are stale only if all its entries are stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
-    for user in users {
-        let device = find_device(kernel, &links, &user)?;
-        let is_gone = device.is_none_or(|device| !may_be_behind(&links, device, &user));
-        let is_managed = user.is_traceable || (device.is_some() && marks.has_network_of(&user.id));
+    for rule_owner in rule_owners {
+        let device = find_device(kernel, &links, &rule_owner)?;
+        let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
+        let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
-        let has_location =
-            user.device.is_some() || user.address.is_some() || matches!(user.id, RuleOwnerId::Network(_));
-        *is_stale.entry(user.id).or_insert(true) &= is_gone && has_location && may_delete;
+        let has_location = rule_owner.device.is_some()
+            || rule_owner.address.is_some()
+            || matches!(rule_owner.id, RuleOwnerId::Network(_));
+        *is_stale.entry(rule_owner.id).or_insert(true) &= is_gone && has_location && may_delete;
     }
     let mut stale = Vec::from_iter(is_stale.into_iter().filter_map(|(id, is_stale)| is_stale.then_some(id)));
     if stale.is_empty() {
@@ -158,8 +159,12 @@ impl Marks {
 }
 
 /// Returns the host link through which the owner's rules expect to reach its container.
-fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleOwner) -> Result<Option<&'a Link>, Error> {
-    Ok(match (&user.id, &user.device, user.address) {
+fn find_device<'a>(
+    kernel: &mut dyn Kernel,
+    links: &'a [Link],
+    rule_owner: &RuleOwner,
+) -> Result<Option<&'a Link>, Error> {
+    Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
         // Only cnm's drivers create shared rules, and they mark their links. So the marks alone decide.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -171,7 +176,7 @@ fn find_device<'a>(kernel: &mut dyn Kernel, links: &'a [Link], user: &RuleOwner)
 }
 
 /// Whether a rule owner's container may be attached to `device`, although no link has the owner's mark.
-fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
+fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
         // The gateway of a VLAN. Its other end is a port of the bridge.
@@ -186,8 +191,8 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
-    let holder = find_port(&|address| Some(address) == user.address).map(|port| port.alias.as_str());
-    match (&user.id, holder) {
+    let holder = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
+    match (&rule_owner.id, holder) {
         (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {
@@ -210,8 +215,9 @@ fn may_be_behind(links: &[Link], device: &Link, user: &RuleOwner) -> bool {
 /// Whether a port of a bridge may lead to a container of another project's driver.
 fn may_be_foreign_endpoint(port: &Link) -> bool {
     // ADD sets the alias before it creates a rule.
-    let is_own = OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
-    !is_own && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
+    let is_cnm_endpoint =
+        OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
+    !is_cnm_endpoint && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
 }
 
 /// Returns the index of the link by which the host reaches an address without a default route, or would if the link

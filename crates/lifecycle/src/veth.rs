@@ -12,8 +12,8 @@ pub(crate) fn host_end(kernel: &mut dyn Kernel, inner: &Link) -> Result<Option<L
     if inner.kind != LinkKind::Veth {
         return Ok(None);
     }
-    let found = kernel.link(Netns::Host, &LinkName::Index(inner.parent))?;
-    let Some(outer) = found.filter(|outer| outer.kind == LinkKind::Veth && outer.parent == inner.index) else {
+    let link = kernel.link(Netns::Host, &LinkName::Index(inner.parent))?;
+    let Some(outer) = link.filter(|outer| outer.kind == LinkKind::Veth && outer.parent == inner.index) else {
         return Ok(None);
     };
     let sandbox = kernel.sandbox_id()?;

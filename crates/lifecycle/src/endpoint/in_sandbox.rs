@@ -65,18 +65,18 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
         return Ok(false);
     }
     let tag = owner.tag();
-    let mut found = Vec::new();
+    let mut links = Vec::new();
     for name in [spec.name.clone(), owner.temporary_link()] {
-        found.extend(kernel.link(Netns::Sandbox, &LinkName::Name(name))?);
+        links.extend(kernel.link(Netns::Sandbox, &LinkName::Name(name))?);
     }
-    found.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_none_or(|other| other == tag));
-    if found.is_empty() {
-        found = kernel.links(Netns::Sandbox, 0)?;
-        found.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_some_and(|other| other == tag));
+    links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_none_or(|other| other == tag));
+    if links.is_empty() {
+        links = kernel.links(Netns::Sandbox, 0)?;
+        links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_some_and(|other| other == tag));
     }
-    let changes: Vec<Change> = found.iter().map(|link| Change::DeleteLink(LinkName::Index(link.index))).collect();
+    let changes: Vec<Change> = links.iter().map(|link| Change::DeleteLink(LinkName::Index(link.index))).collect();
     apply_all(kernel, Netns::Sandbox, &changes, &[ENODEV])?;
-    Ok(!found.is_empty())
+    Ok(!links.is_empty())
 }
 
 /// Deletes the endpoint's link in whatever namespace it is: the container may have moved it. A link of the network
@@ -85,14 +85,18 @@ fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &
     let tag = owner.tag();
     let group = network_group(&owner.network);
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    delete_others(lock.kernel(), spec.kind.name(), &|link| match OwnerTag::read(&link.alias) {
+    delete_selected_in_other_netns(lock.kernel(), spec.kind.name(), &|link| match OwnerTag::read(&link.alias) {
         Some(other) => other == tag,
         None => link.group == group,
     })
 }
 
 /// Deletes all links of `kind` in other namespaces for which `is_garbage` is true.
-fn delete_others(kernel: &mut dyn Kernel, kind: &str, is_garbage: &dyn Fn(&Link) -> bool) -> Result<(), Error> {
+fn delete_selected_in_other_netns(
+    kernel: &mut dyn Kernel,
+    kind: &str,
+    is_garbage: &dyn Fn(&Link) -> bool,
+) -> Result<(), Error> {
     let mut changes = Vec::new();
     let mut visit = |other: &OtherNetns| {
         if is_garbage(&other.link) {
@@ -113,8 +117,8 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
         Err(error) if error.errno == ENODEV => return Ok(()),
         other => other?,
     };
-    let is_ours = |route: &Route| Owner::is_route_metric(route.priority) && is_garbage(route.priority);
-    let changes: Vec<Change> = routes.into_iter().filter(is_ours).map(Change::DeleteRoute).collect();
+    let is_selected = |route: &Route| Owner::is_route_metric(route.priority) && is_garbage(route.priority);
+    let changes: Vec<Change> = routes.into_iter().filter(is_selected).map(Change::DeleteRoute).collect();
     apply_all(kernel, Netns::Host, &changes, &[ESRCH])
 }
 
@@ -132,7 +136,7 @@ pub(crate) fn remove_invalid(
     let mut failures = Failures::default();
     // Under the lock, a link without alias belongs to an ADD that was killed.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    failures.add(delete_others(lock.kernel(), kind, &|link| {
+    failures.add(delete_selected_in_other_netns(lock.kernel(), kind, &|link| {
         link.group == group && OwnerTag::read(&link.alias).is_none_or(|tag| !tags.contains(&tag))
     }));
     drop(lock);

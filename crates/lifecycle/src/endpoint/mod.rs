@@ -137,10 +137,10 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
     let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index;
 
-    let neighbours = session.kernel.links(parent.netns, 0).unwrap_or_default();
-    let here = neighbours.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
+    let links = session.kernel.links(parent.netns, 0).unwrap_or_default();
+    let local_vlan = links.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
     let elsewhere = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
-    let holder = match (here, session.kernel.find_in_other_netns(Some(spec.kind.name()), elsewhere)) {
+    let holder = match (local_vlan, session.kernel.find_in_other_netns(Some(spec.kind.name()), elsewhere)) {
         (Some(link), _) => link.name,
         (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
         _ => "an interface in another network namespace".into(),

@@ -79,7 +79,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
         for link in kernel.links(Netns::Sandbox, 0)? {
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,
-                None if link.name == owner.ifname && is_of_reference(&link) => link.alias.clone(),
+                None if link.name == owner.ifname && is_from_reference_plugin(&link) => link.alias.clone(),
                 _ => continue,
             };
             refuse_taken(kernel, &name)?;
@@ -90,11 +90,11 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
             }
         }
     }
-    restore_left(kernel, &|other| *other == tag)
+    restore_marked_links(kernel, &|other| *other == tag)
 }
 
 /// Whether the reference plugin has moved the link: its alias is the name on the host.
-fn is_of_reference(link: &Link) -> bool {
+fn is_from_reference_plugin(link: &Link) -> bool {
     !link.alias.is_empty() && link.alias.len() <= 15 && !link.alias.contains(['/', ':', ' '])
 }
 
@@ -103,11 +103,11 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     let network = OwnerTag::network_hash(network);
     let valid: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    restore_left(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
+    restore_marked_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
 /// Restores the original settings of the host links whose alias has an owner that `wanted` selects.
-fn restore_left(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
+fn restore_marked_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, 0)? {
         if let Some(settings) = HostSettings::read(&link.alias)

@@ -88,7 +88,7 @@ pub(crate) fn find(
 }
 
 /// Whether a reference plugin has produced this result of ADD, judging by the name of the host's veth.
-pub(crate) fn is_of_reference(result: &AddResult) -> bool {
+pub(crate) fn is_from_reference_plugin(result: &AddResult) -> bool {
     result.interfaces.iter().any(|link| link.sandbox.is_empty() && is_reference_name(&link.name))
 }
 
@@ -125,9 +125,9 @@ pub(crate) fn remove_invalid(
 /// Whether a link in a group of the network is the host's end of an endpoint that is not `valid`. The name decides,
 /// because the alias is missing if ADD was killed.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
-    let has_our_name = link.name.len() == 15 && link.name.starts_with("veth");
+    let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
-    has_our_name && !has_other_tag && !valid.contains(&link.name)
+    has_cnm_name && !has_other_tag && !valid.contains(&link.name)
 }
 
 /// Compares both ends of the endpoint's veth pair with `spec`, and returns the name of the host's end. That name

@@ -187,15 +187,15 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     if address.prefix_len() == address.max_prefix_len() {
         return Ok(());
     }
-    let mut others = kernel.all_addresses(Netns::Host)?;
-    others.retain(|(index, _)| *index != link.index);
+    let mut other_addresses = kernel.all_addresses(Netns::Host)?;
+    other_addresses.retain(|(index, _)| *index != link.index);
     let is_lost = |net: &IpNet| net.prefix_len() <= address.prefix_len();
-    let subnets = others.iter().filter(|(_, net)| address.contains(&net.addr()) && is_lost(net));
+    let subnets = other_addresses.iter().filter(|(_, net)| address.contains(&net.addr()) && is_lost(net));
     let mut lost: Vec<(u32, String)> =
         subnets.map(|(index, net)| (*index, format!("the host's address {net}"))).collect();
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
-        let subnets = others.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
+        let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
         // `None` if the gateway is outside of the link's subnets. It then has a host route, as in many clouds.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(is_lost) {

@@ -65,10 +65,10 @@ pub(crate) fn delete(
 /// Deletes the neighbour entries whose addresses no port of the bridge has. Such entries remain if a container's
 /// namespace was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
-    let Some(found) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
+    let Some(bridge_link) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
     // Listed before the ports: a concurrent ADD sets the alias before it adds the neighbours.
-    let neighbours = kernel.neighbours(Netns::Host, found.index)?;
-    let ports = kernel.links(Netns::Host, found.index)?;
+    let neighbours = kernel.neighbours(Netns::Host, bridge_link.index)?;
+    let ports = kernel.links(Netns::Host, bridge_link.index)?;
     let mut used = HashSet::new();
     for port in ports.iter().filter(|port| OwnerTag::read(&port.alias).is_some()) {
         // Without the addresses of all ports, it is not known which entries are stale.

@@ -36,12 +36,12 @@ fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]
 pub(super) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let object = |entry: &FdbEntry| format!("forwarding entry {entry} of {link} on the host");
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
-    let have = session.kernel.fdb(Netns::Host, index)?;
-    let found: HashSet<&FdbEntry> = have.iter().collect();
-    if let Some(lost) = entries.iter().find(|entry| !found.contains(entry)) {
+    let listed = session.kernel.fdb(Netns::Host, index)?;
+    let existing: HashSet<&FdbEntry> = listed.iter().collect();
+    if let Some(lost) = entries.iter().find(|entry| !existing.contains(entry)) {
         return Err(missing(object(lost)));
     }
-    match have.iter().find(|entry| entry.floods_to().is_some() && !entries.contains(entry)) {
+    match listed.iter().find(|entry| entry.floods_to().is_some() && !entries.contains(entry)) {
         Some(other) if exact => Err(drift(object(other), "floods to a host that is no peer of this network")),
         Some(_) | None => Ok(()),
     }

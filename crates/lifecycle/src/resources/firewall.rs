@@ -39,15 +39,15 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     }
     // The first attempt must fail on a host port that is taken, instead of queueing for it: the port's rules may be
     // stale, and then no DEL would ever free it.
-    let mut at_once = intents.to_vec();
-    for intent in &mut at_once {
+    let mut without_waiting = intents.to_vec();
+    for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {
             publication.may_wait = false;
         }
     }
 
     // Ignore errors from deleting stale rules: other endpoints must not fail this call, and `cnm repair` reports them.
-    match install_under_lock(kernel, owner, &at_once) {
+    match install_under_lock(kernel, owner, &without_waiting) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
             let _ = stale_rules::delete(kernel, Untraceable::All);
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.

@@ -182,7 +182,7 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
 
 /// Restores the bridge and the MTU of a shared link that exists, if cnm has created it. [`ensure`] does the rest.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
-    let Some(link) = find(session, spec)?.filter(is_created_by_us) else { return Ok(()) };
+    let Some(link) = find(session, spec)?.filter(is_created_by_cnm) else { return Ok(()) };
 
     session.restore_master(&link, spec)?;
     // Restore only a VXLAN device's MTU: the kernel derives a bridge's MTU from its ports.
@@ -195,7 +195,7 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
 }
 
 /// Whether cnm has created the link as a shared link of any network.
-pub(super) fn is_created_by_us(link: &Link) -> bool {
+pub(super) fn is_created_by_cnm(link: &Link) -> bool {
     Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn foreign_links(
     for resource in resources {
         let SharedResource::Link(spec) = resource else { continue };
         let is_foreign = match find(session, spec)? {
-            Some(link) => !is_created_by_us(&link),
+            Some(link) => !is_created_by_cnm(&link),
             None => OwnerTag::foreign_links(alias).any(|name| name == spec.name),
         };
         if is_foreign {

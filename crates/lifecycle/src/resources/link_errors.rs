@@ -97,8 +97,8 @@ pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, erro
             Error { code, msg: format!("{msg}: {error}"), details }
         }
         EINVAL => {
-            let user = user_of_parent(session, &spec.kind, parent);
-            match user.and_then(|user| passthru_conflict(&spec.kind, parent, &user)) {
+            let sibling = find_sibling(session, &spec.kind, parent);
+            match sibling.and_then(|sibling| passthru_conflict(&spec.kind, parent, &sibling)) {
                 Some(Error { code, msg, details }) => Error { code, msg, details: format!("{details}: {error}") },
                 None => unsuitable_parent(session, spec, parent, &error),
             }
@@ -118,8 +118,8 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
             return Some(other_use(kind, &parent.name));
         }
     }
-    let user = user_of_parent(session, kind, parent)?;
-    if user.is_a(kind) { passthru_conflict(kind, parent, &user) } else { Some(other_use(kind, &parent.name)) }
+    let sibling = find_sibling(session, kind, parent)?;
+    if sibling.is_a(kind) { passthru_conflict(kind, parent, &sibling) } else { Some(other_use(kind, &parent.name)) }
 }
 
 /// Returns the error for a parent that is a bridge port, or would have both macvlans and ipvlans.
@@ -132,18 +132,18 @@ fn other_use(kind: &LinkKind, parent: &str) -> Error {
 }
 
 /// Returns an error if the new macvlan or its `sibling` is in mode passthru, which needs the parent for itself.
-fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<Error> {
-    let (LinkKind::Macvlan { mode: wanted, .. }, LinkKind::Macvlan { mode, .. }) = (wanted, &user.kind) else {
+fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Option<Error> {
+    let (LinkKind::Macvlan { mode: wanted, .. }, LinkKind::Macvlan { mode, .. }) = (wanted, &sibling.kind) else {
         return None;
     };
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
     // In cnm's alias, the endpoint's names follow the addresses. Escape them: the container can change the alias.
-    let names = OwnerTag::read(&user.alias).and_then(|_| user.alias.split_once("] "));
+    let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("the endpoint with {}", names.escape_debug()),
-        None => format!("the macvlan {}", user.name.escape_debug()),
+        None => format!("the macvlan {}", sibling.name.escape_debug()),
     };
     Some(Error::config(format!("mode passthru: {} is already in use by {who}", parent.name)).with_details(
         "a macvlan in mode passthru must be the only one on its parent; disconnect the other container, or use another mode",
@@ -152,12 +152,12 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, user: &Link) -> Option<
 
 /// Finds a macvlan or ipvlan, in any namespace, on the parent that a new link of `kind` would have. One link is enough,
 /// because a parent cannot have both kinds.
-fn user_of_parent(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
-    let is_user = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
+fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
+    let is_macvlan_or_ipvlan = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
-    let is_on_parent = |link: &Link| is_user(link) && link.parent == real_parent;
-    let here = session.kernel.links(parent.netns, 0).ok()?;
-    if let Some(link) = here.into_iter().find(|link| is_on_parent(link) && link.parent_netns.is_none()) {
+    let is_on_parent = |link: &Link| is_macvlan_or_ipvlan(link) && link.parent == real_parent;
+    let local_links = session.kernel.links(parent.netns, 0).ok()?;
+    if let Some(link) = local_links.into_iter().find(|link| is_on_parent(link) && link.parent_netns.is_none()) {
         return Some(link);
     }
     if parent.netns == Netns::Sandbox {

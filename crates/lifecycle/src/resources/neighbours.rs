@@ -18,8 +18,8 @@ pub(super) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour
 
 pub(super) fn check(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
-    let have: HashSet<Neighbour> = session.kernel.neighbours(Netns::Host, index)?.into_iter().collect();
-    match entries.iter().find(|entry| !have.contains(entry)) {
+    let actual: HashSet<Neighbour> = session.kernel.neighbours(Netns::Host, index)?.into_iter().collect();
+    match entries.iter().find(|entry| !actual.contains(entry)) {
         Some(lost) => Err(missing(format!("neighbour {} lladdr {} on {link} on the host", lost.ip, lost.mac))),
         None => Ok(()),
     }

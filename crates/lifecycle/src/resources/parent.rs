@@ -3,7 +3,7 @@
 use cni::Error;
 use model::{Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
 
-use super::link::{self, is_created_by_us};
+use super::link::{self, is_created_by_cnm};
 use super::link_errors::check_mtu;
 use crate::errors::missing;
 use crate::session::Session;
@@ -36,7 +36,7 @@ pub(super) fn ensure(
         }
     };
     if let Some(spec) = created_as
-        && is_created_by_us(&link)
+        && is_created_by_cnm(&link)
     {
         complete(session, network, &link, spec)?;
     }
@@ -71,7 +71,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
 /// caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
-    let used = !is_created_by_us(parent)
+    let used = !is_created_by_cnm(parent)
         || parent.master != 0
         || kernel.links(Netns::Host, 0)?.iter().any(uses)
         || kernel.find_in_other_netns(None, &mut |other: &OtherNetns| uses(&other.link))? != SearchResult::NotFound;

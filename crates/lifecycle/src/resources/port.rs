@@ -22,10 +22,10 @@ pub(super) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 }
 
 pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
-    let have = flags_of(session, link)?.unwrap_or_default();
+    let actual = flags_of(session, link)?.unwrap_or_default();
     // Never turn hairpin mode off: an overlay's ADD enables it by default.
-    let flags = PortFlags { hairpin: have.hairpin || flags.hairpin, ..flags };
-    if have == flags {
+    let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
+    if actual == flags {
         return Ok(());
     }
     set(session, link, flags)?;
@@ -33,14 +33,15 @@ pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 }
 
 pub(super) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
-    let have = flags_of(session, link)?.unwrap_or_default();
+    let actual = flags_of(session, link)?.unwrap_or_default();
     // A later plugin of the chain may have isolated the port, and ADD of an overlay switches the hairpin mode on by
     // default.
-    let have = PortFlags { isolated: have.isolated && flags.isolated, hairpin: have.hairpin && flags.hairpin, ..have };
-    if have == flags {
+    let actual =
+        PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
+    if actual == flags {
         return Ok(());
     }
-    Err(drift(format!("bridge port {link} on the host"), format!("has {have}; wanted: {flags}")))
+    Err(drift(format!("bridge port {link} on the host"), format!("has {actual}; wanted: {flags}")))
 }
 
 pub(super) fn check_isolated(session: &mut Session<'_>, link: &str) -> Result<(), Error> {

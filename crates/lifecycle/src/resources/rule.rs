@@ -10,9 +10,9 @@ use crate::session::Session;
 /// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: it then lacks
 /// policy routing or IPv6.
 pub(super) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
-    let have = session.kernel.rules()?;
-    let has_rules = have.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
-    if !has_rules || have.contains(rule) {
+    let actual = session.kernel.rules()?;
+    let has_rules = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
+    if !has_rules || actual.contains(rule) {
         return Ok(());
     }
     Err(missing(format!("routing rule {}: {rule} on the host", rule.priority)))

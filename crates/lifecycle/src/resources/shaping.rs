@@ -37,7 +37,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     let changes = plan_changes(shaping, port.index, ifb.as_ref());
     if let Some(conflict) = send(kernel, &changes)? {
         for index in [Some(port.index), ifb.as_ref().map(|ifb| ifb.index)].into_iter().flatten() {
-            delete_own(kernel, index, &port.name, &conflict)?;
+            delete_earlier_qdiscs(kernel, index, &port.name, &conflict)?;
         }
         if let Some(error) = send(kernel, &changes)? {
             return Err(Error::from(error));
@@ -137,7 +137,7 @@ fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> 
 }
 
 /// Deletes the qdiscs that an earlier ADD has created on a link. Fails if the link has another program's qdisc.
-fn delete_own(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelError) -> Result<(), Error> {
+fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelError) -> Result<(), Error> {
     let Qdiscs { root, ingress } = kernel.qdiscs(link)?;
     let foreign = match (root, ingress) {
         (RootQdisc::Other(kind), _) => Some(format!("the root discipline {kind}")),

@@ -23,8 +23,8 @@ pub(super) fn enable_arp_notify(session: &mut Session<'_>, link: &str) -> Result
 /// file below `/proc/sys`, for which the kernel searches the links of all namespaces.
 pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     for name in ["lo", link] {
-        let found = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;
-        if found.is_some_and(|found| found.ipv6_off) {
+        let link = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;
+        if link.is_some_and(|link| link.ipv6_off) {
             let key = format!("net/ipv6/conf/{name}/disable_ipv6");
             session.write_sysctl(&Sysctl::optional(Netns::Sandbox, &key, "0"))?;
         }
@@ -33,18 +33,18 @@ pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), E
 }
 
 pub(super) fn ensure(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), Error> {
-    let have = session.kernel.sysctl(sysctl.netns, &sysctl.key)?;
-    if have.as_deref() == Some(sysctl.value.as_str()) || (have.is_none() && sysctl.optional) {
+    let actual = session.kernel.sysctl(sysctl.netns, &sysctl.key)?;
+    if actual.as_deref() == Some(sysctl.value.as_str()) || (actual.is_none() && sysctl.optional) {
         return Ok(());
     }
     session.write_sysctl(sysctl)
 }
 
 pub(super) fn check(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), Error> {
-    let have = session.kernel.sysctl(Netns::Host, &sysctl.key)?;
-    match have {
-        Some(have) if have != sysctl.value => {
-            Err(drift(format!("sysctl {} on the host", sysctl.key), format!("is {have}, not {}", sysctl.value)))
+    let actual = session.kernel.sysctl(Netns::Host, &sysctl.key)?;
+    match actual {
+        Some(actual) if actual != sysctl.value => {
+            Err(drift(format!("sysctl {} on the host", sysctl.key), format!("is {actual}, not {}", sysctl.value)))
         }
         Some(_) | None => Ok(()),
     }

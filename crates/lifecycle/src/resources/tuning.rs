@@ -71,8 +71,8 @@ pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
 /// Restores the saved settings of the link. Returns `true` on success, or if the link does not exist any more.
 fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> bool {
     match find_link(kernel, owner) {
-        Ok(Some(found)) => {
-            let answers = kernel.apply(Netns::Sandbox, &saved.changes(&found));
+        Ok(Some(link)) => {
+            let answers = kernel.apply(Netns::Sandbox, &saved.changes(&link));
             answers.iter().all(Result::is_ok) || matches!(find_link(kernel, owner), Ok(None))
         }
         Ok(None) => true,
@@ -107,14 +107,14 @@ pub(crate) fn remove_invalid(
 /// Compares the sysctls and link settings with the configuration. The error messages match the reference plugin's.
 pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Error> {
     let kernel = &mut *session.kernel;
-    let differs = |what: String, wanted: &dyn Display, have: &dyn Display| {
-        Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {have}")))
+    let differs = |what: String, wanted: &dyn Display, actual: &dyn Display| {
+        Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {actual}")))
     };
     for (key, wanted) in &tuning.variables {
-        let have = kernel.sysctl(Netns::Sandbox, key)?.unwrap_or_else(|| "missing".into());
+        let actual = kernel.sysctl(Netns::Sandbox, key)?.unwrap_or_else(|| "missing".into());
         // The kernel prints lists with tabs, whatever they were written with.
-        if !have.split_whitespace().eq(wanted.split_whitespace()) {
-            return differs(format!("configured value of /proc/sys/{key}"), wanted, &have);
+        if !actual.split_whitespace().eq(wanted.split_whitespace()) {
+            return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }
     let owner = &tuning.owner;
@@ -123,8 +123,8 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
         find_link(kernel, owner)?.ok_or_else(|| Error::new(DRIFT, format!("Cannot find container link {name}")))?;
     let Attributes { mac, mtu, promisc, allmulti, txqlen } = tuning.attributes;
     if let Some(mac) = mac.filter(|mac| Some(*mac) != link.mac) {
-        let have = link.mac.map(|mac| mac.to_string()).unwrap_or_default();
-        return differs(format!("configured Ethernet of {name}"), &mac, &have);
+        let actual = link.mac.map(|mac| mac.to_string()).unwrap_or_default();
+        return differs(format!("configured Ethernet of {name}"), &mac, &actual);
     }
     if let Some(on) = promisc.filter(|on| *on != link.promisc) {
         return differs(format!("link {name} configured promisc"), &on, &u8::from(link.promisc));

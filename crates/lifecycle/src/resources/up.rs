@@ -24,7 +24,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, link: &str) -> Resu
     let object = format!("link {link} {netns}");
     match session.link(netns, link)? {
         None => Err(missing(object)),
-        Some(found) if !found.up => Err(drift(object, "is down")),
+        Some(link) if !link.up => Err(drift(object, "is down")),
         Some(_) => Ok(()),
     }
 }

@@ -48,16 +48,16 @@ pub(super) fn check(
     if port.port.is_none() {
         return differs("is not attached to a bridge".into());
     }
-    let have = session.kernel.vlans(Netns::Host, port.index)?;
+    let port_vlans = session.kernel.vlans(Netns::Host, port.index)?;
     let wanted = expand(vlans);
     for vlan in wanted.values() {
-        match have.iter().find(|found| found.id == vlan.id) {
-            Some(found) if found == vlan => {}
-            Some(found) => return differs(format!("has {found}, not {vlan}")),
+        match port_vlans.iter().find(|actual| actual.id == vlan.id) {
+            Some(actual) if actual == vlan => {}
+            Some(actual) => return differs(format!("has {actual}, not {vlan}")),
             None => return differs(format!("lacks {vlan}")),
         }
     }
-    match have.iter().find(|vlan| !wanted.contains_key(&vlan.id)) {
+    match port_vlans.iter().find(|vlan| !wanted.contains_key(&vlan.id)) {
         Some(other) if !keep_default && !port.alias.is_empty() => {
             differs(format!("has {other}, too, which is not configured"))
         }

@@ -19,7 +19,7 @@ struct Vrf {
 
 /// Creates the VRF if it is missing, and makes the link its port. Each step can be repeated.
 pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
-    let was_port = delete_own(session, port)?;
+    let was_port = delete_outdated_vrf(session, port)?;
     let Vrf { index: vrf, table } = ensure(session, port)?;
     let Some(link) = session.link(Netns::Sandbox, &port.link)? else {
         return Err(Error::internal(format!("could not get link by name {}", port.link))
@@ -70,19 +70,19 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
 
 /// Deletes the VRF if it has the wrong table and the endpoint's link is its only port, which means that an earlier ADD
 /// created it. Returns whether the VRF was deleted.
-fn delete_own(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
+fn delete_outdated_vrf(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
         return Ok(false);
     }
 
     let ports = session.kernel.links(Netns::Sandbox, vrf.index)?;
-    let is_own = matches!(ports.as_slice(), [only] if only.name == port.link);
-    if is_own {
+    let is_only_port = matches!(ports.as_slice(), [only] if only.name == port.link);
+    if is_only_port {
         session.apply(Netns::Sandbox, Change::DeleteLink(LinkName::Index(vrf.index)))?;
         session.forget();
     }
-    Ok(is_own)
+    Ok(is_only_port)
 }
 
 /// Creates the VRF if it is missing, brings it up, and returns its link index and routing table.

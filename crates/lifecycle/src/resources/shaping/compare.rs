@@ -33,28 +33,28 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
 /// Compares the root queueing discipline of a link.
 fn check_root(
     name: &str,
-    have: &Qdiscs,
+    qdiscs: &Qdiscs,
     limit: RateLimit,
     limited: &LimitedTraffic,
     address: PacketAddress,
 ) -> Result<(), Error> {
     let object = format!("the queueing discipline of {name} on the host");
-    let result = match (&have.root, limited.classes()) {
+    let result = match (&qdiscs.root, limited.classes()) {
         (RootQdisc::Default, _) => Err("is missing: nothing is limited".into()),
         (RootQdisc::Other(kind), _) => Err(format!("is {kind}, which another program has created")),
         (RootQdisc::Tbf(bucket), None) => limit.compare(bucket),
-        (RootQdisc::Htb { .. }, None) => check_classes(have, limit, LIMITED_CLASS),
+        (RootQdisc::Htb { .. }, None) => check_classes(qdiscs, limit, LIMITED_CLASS),
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
         (RootQdisc::Htb { filters, .. }, Some((default, subnets, class))) => {
-            let lacks = subnets.iter().find(|subnet| {
+            let unfiltered_subnet = subnets.iter().find(|subnet| {
                 // The reference plugin's filters match the destination address in both directions, so accept that, too.
                 let same = |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == class;
                 !filters
                     .iter()
                     .filter(same)
-                    .any(|found| found.address == address || found.address == PacketAddress::Destination)
+                    .any(|filter| filter.address == address || filter.address == PacketAddress::Destination)
             });
-            check_classes(have, limit, default).and_then(|()| match lacks {
+            check_classes(qdiscs, limit, default).and_then(|()| match unfiltered_subnet {
                 Some(subnet) => Err(format!("has no filter for {subnet}")),
                 None => Ok(()),
             })
@@ -64,8 +64,8 @@ fn check_root(
 }
 
 /// Compares the default class, and the rate of the limited class.
-fn check_classes(have: &Qdiscs, limit: RateLimit, wanted: u16) -> Result<(), String> {
-    let RootQdisc::Htb { default, classes, .. } = &have.root else { return Ok(()) };
+fn check_classes(qdiscs: &Qdiscs, limit: RateLimit, wanted: u16) -> Result<(), String> {
+    let RootQdisc::Htb { default, classes, .. } = &qdiscs.root else { return Ok(()) };
     if *default != wanted {
         return Err(format!("has the default class 1:{default:x}, not 1:{wanted:x}"));
     }
