@@ -17,39 +17,31 @@
 
 #![forbid(unsafe_code)]
 
-mod add;
 mod advice;
-mod chained;
-mod check;
 mod connected;
-mod del;
 mod deletion;
 mod endpoint;
 mod errors;
-mod gc;
 mod ipam;
 mod network;
 mod recorded;
-mod repair;
-mod report;
 mod resources;
 mod scope;
 mod session;
 mod stale_rules;
-mod status;
 mod unused;
 mod upgrade;
 mod verbs;
 mod veth;
 
-pub use chained::{add_chained, check_chained, clean_up, del_chained, gc_chained, repair_chained};
 pub use connected::connected_endpoints;
 pub use endpoint::on_host::is_reference_name;
 pub use errors::Failures;
 pub use ipam::Ipam;
-pub use resources::ip_forwarding::{accept_advertisements, enable_forwarding, uplinks_without_advertisements};
+pub use resources::routing::ip_forwarding::{accept_advertisements, enable_forwarding, uplinks_without_advertisements};
 pub use scope::Scope;
 pub use stale_rules::{delete_selected_stale_rules, delete_stale_rules, find_stale_rules};
-pub use status::{Problems, check_needs};
 pub use unused::{delete_unused_links, networks_with_links, unused_links};
 pub use verbs::Verbs;
+pub use verbs::chained::{add_chained, check_chained, clean_up, del_chained, gc_chained, repair_chained};
+pub use verbs::status::{Problems, check_needs};

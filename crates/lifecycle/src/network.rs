@@ -11,7 +11,8 @@ use model::{
 
 use crate::deletion::delete_links;
 use crate::errors::Failures;
-use crate::resources::{parent, rule, unreachable};
+use crate::resources::parent;
+use crate::resources::routing::{rule, unreachable};
 
 /// Deletes a network's shared objects if it has no endpoint left on this host.
 ///

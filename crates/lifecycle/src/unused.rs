@@ -5,7 +5,7 @@ use model::{HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, O
 
 use crate::deletion::delete_links;
 use crate::network::created_for;
-use crate::resources::{rule, unreachable};
+use crate::resources::routing::{rule, unreachable};
 
 /// Returns the networks for which links of the host were created. A network is listed once for each link.
 pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error> {

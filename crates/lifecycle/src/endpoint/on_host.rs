@@ -14,7 +14,7 @@ use crate::Scope;
 use crate::deletion::{delete_links, delete_links_of_network};
 use crate::errors::{Failures, drift, missing};
 use crate::network::delete_if_unused;
-use crate::resources::bridge_entries;
+use crate::resources::bridge;
 use crate::resources::link::index_of_attached;
 use crate::session::Session;
 use crate::veth::host_end;
@@ -113,7 +113,7 @@ pub(crate) fn remove_invalid(
     let garbage: Vec<&Link> = links.iter().filter(|link| link.is_a(kind) && is_garbage(link, name, &names)).collect();
     failures.add(delete_links_of_network(kernel, name, &garbage));
     if let Some(bridge) = &network.bridge_entries {
-        failures.add(bridge_entries::delete_stale(kernel, bridge));
+        failures.add(bridge::entries::delete_stale(kernel, bridge));
     }
     failures.add(kernel.firewall().remove_invalid(PluginRules::Driver, name, valid));
     if !network.stays {

@@ -1,29 +1,20 @@
 //! One module for each kind of resource: how ADD creates it, and how CHECK compares it.
 
 pub(crate) mod address;
-pub(crate) mod bridge_entries;
+pub(crate) mod bridge;
 mod dns;
-mod fdb;
 pub(crate) mod firewall;
 pub(crate) mod ingress_target;
-pub(crate) mod ip_forwarding;
 pub(crate) mod link;
 pub(crate) mod link_errors;
 mod loopback;
-mod neighbours;
 pub(crate) mod parent;
-mod port;
-pub(crate) mod route;
-pub(crate) mod rule;
+pub(crate) mod routing;
 pub(crate) mod shaping;
-pub(crate) mod source_routing;
 mod sysctl;
 pub(crate) mod tuning;
 pub(crate) mod unmanaged;
-pub(crate) mod unreachable;
 mod up;
-mod vlans;
-pub(crate) mod vrf;
 
 use std::slice;
 
@@ -33,6 +24,8 @@ use model::{Change, LinkLifetime, Netns, Resource, SharedResource};
 use crate::errors::is_different;
 use crate::session::Session;
 use address::OnConflict;
+use bridge::{fdb, neighbours, port, vlans};
+use routing::{ip_forwarding, route, rule, source_routing, unreachable, vrf};
 
 /// Creates the resources of an endpoint, in order. The firewall rules are installed by [`firewall::install`], all at
 /// once.
@@ -55,7 +48,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::IngressTarget(target) => ingress_target::create(session, target)?,
             Resource::VrfPort(port) => vrf::join(session, port)?,
             Resource::Dns(entry) => dns::add(session, entry)?,
-            Resource::BridgeEntries(entries) => bridge_entries::create(session, entries)?,
+            Resource::BridgeEntries(entries) => bridge::entries::create(session, entries)?,
             Resource::OnlyLoopbackAddresses => loopback::refuse_other_addresses(session)?,
             Resource::Firewall(_) | Resource::OnlyLoopbackLink => {}
         }
@@ -115,7 +108,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::IngressTarget(target) => ingress_target::check(session, target)?,
             Resource::VrfPort(port) => vrf::check(session, port)?,
             Resource::Dns(entry) => dns::check(session, entry)?,
-            Resource::BridgeEntries(entries) => bridge_entries::check(session, entries)?,
+            Resource::BridgeEntries(entries) => bridge::entries::check(session, entries)?,
             Resource::OnlyLoopbackLink => loopback::check_alone(session)?,
             // The container may change its own sysctls.
             Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}

@@ -10,18 +10,18 @@ fn flags_of(session: &mut Session<'_>, link: &str) -> Result<Option<PortFlags>, 
     Ok(session.link(Netns::Host, link)?.and_then(|link| link.port))
 }
 
-pub(super) fn set(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
+pub(crate) fn set(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     session.queue(Netns::Host, Change::Port(LinkName::Index(index), flags));
     Ok(())
 }
 
-pub(super) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
+pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     let flags = flags_of(session, link)?.unwrap_or_default();
     set(session, link, PortFlags { isolated: true, ..flags })
 }
 
-pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
+pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
     // Never turn hairpin mode off: an overlay's ADD enables it by default.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
@@ -32,7 +32,7 @@ pub(super) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
     session.flush()
 }
 
-pub(super) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
     // A later plugin of the chain may have isolated the port, and ADD of an overlay switches the hairpin mode on by
     // default.
@@ -44,7 +44,7 @@ pub(super) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> 
     Err(drift(format!("bridge port {link} on the host"), format!("has {actual}; wanted: {flags}")))
 }
 
-pub(super) fn check_isolated(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
+pub(crate) fn check_isolated(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     if flags_of(session, link)?.is_some_and(|port| port.isolated) {
         return Ok(());
     }

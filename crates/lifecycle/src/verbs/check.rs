@@ -8,7 +8,8 @@ use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, Shar
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{drift, missing};
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
-use crate::resources::{self, firewall, route};
+use crate::resources::routing::route;
+use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
 use crate::{Scope, Verbs, upgrade};
 

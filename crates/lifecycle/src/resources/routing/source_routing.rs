@@ -21,7 +21,7 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 /// Creates the rules, and moves the routes of the link to their tables.
 ///
 /// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
-pub(super) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
+pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     if let Some(table) = routing.table {
         for source in &routing.sources {
@@ -151,7 +151,7 @@ fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Optio
 }
 
 /// Compares the rules and the default routes.
-pub(super) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     let Some(link) = session.link(Netns::Sandbox, &routing.link)? else {
         return Err(missing(format!("interface {} in the sandbox", routing.link)));

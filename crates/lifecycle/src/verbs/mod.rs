@@ -1,4 +1,14 @@
 //! The verbs of a driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in a module of its own.
+//! The module `chained` has the verbs of chained plugins.
+
+mod add;
+pub(crate) mod chained;
+mod check;
+mod del;
+mod gc;
+mod repair;
+mod report;
+pub(crate) mod status;
 
 use cni::Request;
 

@@ -8,11 +8,12 @@ use model::{
     Adjustment, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource,
 };
 
+use super::gc::owners_of;
 use crate::Scope;
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
-use crate::gc::owners_of;
-use crate::resources::{self, firewall, ingress_target, shaping, source_routing, tuning, unreachable, vrf};
+use crate::resources::routing::{source_routing, unreachable, vrf};
+use crate::resources::{self, firewall, ingress_target, shaping, tuning};
 use crate::session::{CallState, Session};
 
 /// ADD: adds what the plugin describes to the attachment of `owner`. `previous` is the result of the plugins before it.

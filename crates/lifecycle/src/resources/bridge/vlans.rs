@@ -8,7 +8,7 @@ use model::{Change, LinkName, Netns, PortVlan, VlanRange};
 use crate::errors::drift;
 use crate::session::Session;
 
-pub(super) fn set(session: &mut Session<'_>, link: &str, vlans: &[VlanRange], keep_default: bool) -> Result<(), Error> {
+pub(crate) fn set(session: &mut Session<'_>, link: &str, vlans: &[VlanRange], keep_default: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if !keep_default {
         let all = VlanRange { first: 1, last: 4094, native: false };
@@ -21,7 +21,7 @@ pub(super) fn set(session: &mut Session<'_>, link: &str, vlans: &[VlanRange], ke
 }
 
 /// Sets the VLANs of a port that is down. A port that is up is already configured and in use, so it is not changed.
-pub(super) fn ensure(
+pub(crate) fn ensure(
     session: &mut Session<'_>,
     link: &str,
     vlans: &[VlanRange],
@@ -37,7 +37,7 @@ pub(super) fn ensure(
 /// Checks that a bridge port has the given VLANs. An additional VLAN breaks the separation of networks, so it is an
 /// error unless `keep_default` is set. Ports without an alias are exempt: they come from the reference plugin, whose
 /// older versions (1.1.1) always keep the default VLAN.
-pub(super) fn check(
+pub(crate) fn check(
     session: &mut Session<'_>,
     link: &str,
     vlans: &[VlanRange],

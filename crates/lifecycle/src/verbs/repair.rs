@@ -12,7 +12,8 @@ use model::{
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::drift;
 use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
-use crate::resources::{self, firewall, link, route};
+use crate::resources::routing::route;
+use crate::resources::{self, firewall, link};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Scope, Verbs};
 

@@ -12,7 +12,7 @@ use model::{BridgeEntries, Change, FdbEntry, Kernel, Link, LinkName, Mac, Neighb
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-pub(super) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
+pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let bridge = session.index(Netns::Host, bridge)?;
     let port = session.index(Netns::Host, port)?;
@@ -25,7 +25,7 @@ pub(super) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Resu
     Ok(())
 }
 
-pub(super) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let mac = mac_of(session, link)?;
     let index = session.index(Netns::Host, port)?;

@@ -9,7 +9,7 @@ use crate::session::Session;
 
 /// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: it then lacks
 /// policy routing or IPv6.
-pub(super) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
     let has_rules = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
     if !has_rules || actual.contains(rule) {

@@ -18,7 +18,7 @@ struct Vrf {
 }
 
 /// Creates the VRF if it is missing, and makes the link its port. Each step can be repeated.
-pub(super) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
+pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
     let was_port = delete_outdated_vrf(session, port)?;
     let Vrf { index: vrf, table } = ensure(session, port)?;
     let Some(link) = session.link(Netns::Sandbox, &port.link)? else {
@@ -147,7 +147,7 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
 }
 
 /// Checks that the link is a port of the VRF. Addresses and routes are checked by the plugin that has created them.
-pub(super) fn check(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
     let VrfPort { vrf: name, link, .. } = port;
     let vrf = session.link(Netns::Sandbox, name)?.ok_or_else(|| missing(format!("VRF {name} in the sandbox")))?;
     match (vrf.kind, port.table) {

@@ -8,7 +8,7 @@ use model::{Change, LinkName, Neighbour, Netns};
 use crate::errors::missing;
 use crate::session::Session;
 
-pub(super) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
+pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     for entry in entries {
         session.queue(Netns::Host, Change::SetNeighbour(LinkName::Index(index), *entry));
@@ -16,7 +16,7 @@ pub(super) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour
     Ok(())
 }
 
-pub(super) fn check(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
     let actual: HashSet<Neighbour> = session.kernel.neighbours(Netns::Host, index)?.into_iter().collect();
     match entries.iter().find(|entry| !actual.contains(entry)) {

@@ -7,7 +7,7 @@ use model::{Change, Kernel, Netns, Owner, Route};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-pub(super) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
     let is_wanted = |other: &Route| (other.dst, other.priority) == (route.dst, route.priority);
     if session.kernel.routes(netns, 0)?.iter().any(is_wanted) {
         return Ok(());

@@ -10,7 +10,7 @@ use crate::session::Session;
 /// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
 
-pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
+pub(crate) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
     let link = session.index(netns, link)?;
     session.queue(netns, Change::AddRoute(Route { link, ..route.clone() }));
     Ok(())
@@ -121,7 +121,7 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
 /// Checks that a route with the wanted destination, gateway, metric and table exists. If no table is configured, any
 /// table is accepted, because `vrf` or `sbr` may have moved the route. A default route may have a higher metric than
 /// configured, because ADD ranks it after other networks' default routes.
-pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
     let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());
     let link = session.link(netns, name)?.ok_or_else(|| missing(object()))?;

@@ -7,7 +7,7 @@ use model::{Change, Driver, Intent, Kernel, Link, LinkName, LockableKernel, Mac,
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
 use crate::recorded::{recorded_mac, sandbox_interface};
-use crate::resources::bridge_entries;
+use crate::resources::bridge;
 use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
 
@@ -44,7 +44,7 @@ impl<D: Driver> Verbs<'_, D> {
                 on_host::delete(kernel, owner, &network, link.as_ref(), intents.as_deref(), &mut failures);
                 // Delete the entries after the port: while the port exists, `overlay-agent` would create them again.
                 if let Some(bridge) = &network.bridge_entries {
-                    failures.add(bridge_entries::delete(kernel, bridge, link.as_ref(), previous));
+                    failures.add(bridge::entries::delete(kernel, bridge, link.as_ref(), previous));
                 }
             }
             None if kernel.has_sandbox() => failures.add(bring_down(kernel, &endpoint.resources)),
@@ -96,7 +96,7 @@ pub(crate) fn undo<D: Driver>(
 
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
-                failures.add(bridge_entries::delete(kernel, bridge, created.as_ref(), None));
+                failures.add(bridge::entries::delete(kernel, bridge, created.as_ref(), None));
             }
         }
         None => {}

@@ -3,8 +3,8 @@
 use cni::{Attachment, Error};
 use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};
 
+use super::del::before_and_after_link;
 use crate::Verbs;
-use crate::del::before_and_after_link;
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
 use crate::network::delete_unused_links;

@@ -11,7 +11,7 @@ use crate::session::Session;
 
 /// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `exact`,
 /// flood entries for other hosts are deleted.
-pub(super) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
+pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if exact && !session.has_created(link) {
         delete_other_hosts(session, index, entries)?;
@@ -33,7 +33,7 @@ fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]
     Ok(())
 }
 
-pub(super) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
+pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let object = |entry: &FdbEntry| format!("forwarding entry {entry} of {link} on the host");
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
     let listed = session.kernel.fdb(Netns::Host, index)?;

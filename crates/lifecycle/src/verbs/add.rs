@@ -4,10 +4,12 @@ use cni::{AddResult, Error, Request};
 use model::interface::has_family;
 use model::{Change, Driver, Endpoint, Family, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
 
+use super::{del, report};
 use crate::errors::after_cleanup;
-use crate::resources::{self, firewall, route};
+use crate::resources::routing::route;
+use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
-use crate::{Ipam, Verbs, del, endpoint, report};
+use crate::{Ipam, Verbs, endpoint};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Attaches the endpoint `owner` to the driver's network. `sandbox` is `CNI_NETNS`.

@@ -6,7 +6,7 @@ use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
 use crate::session::{CallState, Session};
 
 /// Returns the sysctl that enables forwarding for the whole host.
-pub(super) fn sysctl(family: Family) -> Sysctl {
+pub(crate) fn sysctl(family: Family) -> Sysctl {
     let key = if family.is_v6() { "net/ipv6/conf/all/forwarding" } else { "net/ipv4/ip_forward" };
     Sysctl { netns: Netns::Host, key: key.to_owned(), value: "1".to_owned(), optional: false }
 }
@@ -17,7 +17,7 @@ pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), 
 }
 
 /// Enables forwarding if it is off. It is never disabled again.
-pub(super) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Error> {
+pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Error> {
     let sysctl = sysctl(family);
     if session.kernel.sysctl(Netns::Host, &sysctl.key)?.as_ref() == Some(&sysctl.value) {
         return Ok(());
