@@ -13,11 +13,11 @@ use crate::neighbour::Origin;
 use crate::sockets::{Sockets, refused};
 use crate::{address, neighbour, route, rule, tc};
 
-/// Number of changes that are sent at once. The answers to more than about 200 do not fit into the receive buffer of a
-/// socket, and the kernel drops them.
+/// Maximum number of changes that are sent at once. The replies to more than about 200 do not fit into the receive
+/// buffer of a socket, and the kernel drops them.
 const MAX_AT_ONCE: usize = 100;
 
-/// Applies changes in a network namespace. Returns one answer for each of them, in order.
+/// Applies changes in a network namespace. Returns one result for each change, in order.
 pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     changes.chunks(MAX_AT_ONCE).flat_map(|chunk| apply_at_once(sockets, netns, chunk)).collect()
 }
@@ -55,7 +55,7 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
     trace.print(changes.iter().map(|change| format!("{change} {netns}")));
 
-    // Changes whose link is missing were not sent, and have no answer.
+    // Changes whose link is missing were not sent, and have no reply.
     let mut answers = answers.into_iter();
     let results = changes.iter().zip(indexes).map(|(change, index)| {
         index?;
@@ -64,7 +64,7 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     results.collect()
 }
 
-/// The error for a change that the kernel has refused.
+/// Returns the error for a change that the kernel has refused.
 fn error_of(change: &Change, netns: Netns, mut refusal: Refusal) -> KernelError {
     // The kernel returns EINVAL if the other namespace was deleted. Its links were deleted with it.
     if matches!(change, Change::DeleteInOtherNetns(..)) && refusal.errno == Errno::EINVAL as i32 {
@@ -73,7 +73,7 @@ fn error_of(change: &Change, netns: Netns, mut refusal: Refusal) -> KernelError 
     refused(format!("{change} {netns}"), refusal)
 }
 
-/// The index of the link that a change is about; 0 for changes that do not name a link.
+/// Returns the index of the link that a change is about; 0 for changes that do not name a link.
 fn link_index(sockets: &mut Sockets, netns: Netns, change: &Change) -> Result<u32, KernelError> {
     match link_of(change) {
         None => Ok(0),
@@ -85,7 +85,7 @@ fn link_index(sockets: &mut Sockets, netns: Netns, change: &Change) -> Result<u3
     }
 }
 
-/// The link that a change names.
+/// Returns the link that a change names.
 fn link_of(change: &Change) -> Option<&LinkName> {
     match change {
         Change::Up(link, _)
@@ -127,7 +127,7 @@ const fn deletes_links(change: &Change) -> bool {
     matches!(change, Change::DeleteLink(_) | Change::DeleteGroup(_) | Change::DeleteInOtherNetns(..))
 }
 
-/// Adds the message for a change to `batch`. `index` is that of the link which the change names.
+/// Adds the message for a change to `batch`. `index` is the index of the link that the change names.
 fn encode(batch: &mut Batch, change: &Change, index: u32) {
     match change {
         Change::Up(_, on) => link::set_flag(batch, index, IFF_UP, *on),

@@ -23,7 +23,7 @@ const FILTER: [sock_filter; 9] = {
         instruction(BPF_JMP | BPF_JEQ, libc::ETH_P_IP.cast_unsigned(), 6),
         instruction(BPF_LD | BPF_B | BPF_ABS, 9, 0),
         instruction(BPF_JMP | BPF_JEQ, libc::IPPROTO_UDP.cast_unsigned(), 4),
-        // The destination port is two bytes behind the IP header.
+        // Load the IP header's length, then the destination port at offset 2 of the UDP header.
         instruction(BPF_LDX | BPF_B | BPF_MSH, 0, 0),
         instruction(BPF_LD | BPF_H | BPF_IND, 2, 0),
         instruction(BPF_JMP | BPF_JEQ, 68, 1),
@@ -32,12 +32,12 @@ const FILTER: [sock_filter; 9] = {
     ]
 };
 
-/// An instruction of BPF. A comparison that fails skips `skipped` instructions.
+/// Builds a BPF instruction. If it is a comparison and false, the program skips `skipped` instructions.
 const fn instruction(code: u32, k: u32, skipped: u8) -> sock_filter {
     sock_filter { code: code as u16, jt: 0, jf: skipped, k }
 }
 
-/// A socket that sends complete IPv4 packets on one link, and receives those for DHCP clients.
+/// A socket that sends complete IPv4 packets on one link, and receives packets for the DHCP client port.
 #[derive(Debug)]
 pub struct DhcpSocket {
     socket: OwnedFd,
@@ -45,7 +45,7 @@ pub struct DhcpSocket {
 }
 
 impl Linux {
-    /// Opens a socket for the link with this index.
+    /// Opens a DHCP client socket for the link with this index.
     ///
     /// # Errors
     /// When the link does not exist, or without `CAP_NET_RAW`.
@@ -58,7 +58,7 @@ impl Linux {
 impl DhcpSocket {
     fn open(link: c_int) -> io::Result<Self> {
         let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-        // Protocol 0: it receives nothing before it is bound to the link.
+        // With protocol 0, the socket receives nothing until it is bound to the link.
         // SAFETY: the call takes three numbers.
         let descriptor = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
         // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
@@ -107,8 +107,8 @@ impl DhcpSocket {
         Errno::result(sent).map(drop).map_err(io::Error::from)
     }
 
-    /// Waits for an IPv4 packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if
-    /// there was none.
+    /// Waits for an IPv4 packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if no
+    /// packet has arrived.
     ///
     /// # Errors
     /// When the link was deleted.

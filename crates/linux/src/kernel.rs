@@ -20,7 +20,7 @@ use crate::sockets::Sockets;
 use crate::state_files::HostStateFiles;
 use crate::{address, change, kernel_feature, link, neighbour, netns_id, route, rule, sysctl, tc};
 
-/// The running kernel, with the network namespace of the host and that of a sandbox.
+/// The running kernel. Requests go to the host's network namespace, or to the namespace of one sandbox.
 pub struct Linux {
     pub(crate) sockets: Sockets,
     firewall: HostFirewall,
@@ -31,10 +31,8 @@ pub struct Linux {
 }
 
 impl Linux {
-    /// Opens the kernel for one call of a plugin. The calling thread must be in the host's network namespace.
-    ///
-    /// # Errors
-    /// If no netlink socket can be opened.
+    /// Opens the netlink connection to the kernel for one call of a plugin. The calling thread must be in the host's
+    /// network namespace.
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
         Ok(Self {
             sockets: Sockets::open(sandbox)?,
@@ -52,13 +50,13 @@ impl Linux {
         self
     }
 
-    /// Gives the sandbox's namespace an id on the host, if it has none.
+    /// Assigns a netns ID on the host to the sandbox's namespace, if it has no ID yet.
     ///
     /// # Errors
     /// If there is no sandbox.
     pub fn assign_sandbox_id(&mut self) -> Result<(), KernelError> {
         let sandbox = self.sockets.sandbox_fd()?;
-        // Ignore the answer: the kernel refuses the request if the sandbox has an id.
+        // Ignore a refusal: it means that the sandbox already has a netns ID.
         self.sockets.send(Netns::Host, "give the sandbox an id", |batch| netns_id::assign(batch, sandbox)).map(drop)
     }
 }

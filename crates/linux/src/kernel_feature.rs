@@ -1,4 +1,4 @@
-//! Checks whether the kernel has an optional part, without creating anything.
+//! Checks whether the kernel has an optional feature, without creating anything.
 //!
 //! - Queueing disciplines and actions: a request without the required options fails with `EINVAL`, or with `ENOENT` if
 //!   the kernel does not have the kind. The kernel loads the module for this request. That changes nothing else.
@@ -6,7 +6,7 @@
 //!   list of these links, which loads nothing. Then modprobe(8) is asked whether it would load the module.
 //! - The ingress queueing discipline and the classifier u32 cannot be requested like this. Their modules are looked up.
 //!
-//! If the host has no list of modules, all that are not loaded are assumed to exist.
+//! If the host has no `modules.dep`, every module is assumed to be available.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use system::process::{self, Call, Limits};
 use crate::sockets::{Sockets, refused};
 use crate::{link, tc};
 
-/// Contains the path of the program that the kernel runs to load a module; empty if it loads none.
+/// The sysctl with the path of the program that the kernel runs to load a module; empty if automatic loading is off.
 const MODPROBE_SYSCTL: &str = "/proc/sys/kernel/modprobe";
 const MODPROBE_TIME_LIMIT: Duration = Duration::from_secs(10);
 
-/// Whether the kernel has an optional part, or would load its module.
+/// Whether the kernel has an optional feature, or would load its module.
 pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Result<bool, KernelError> {
     match feature {
         KernelFeature::Tbf => return has_qdisc(sockets, "tbf"),
@@ -63,7 +63,7 @@ fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch))
     }
 }
 
-/// Whether modprobe(8) would load a module, by the rules of modprobe.d(5). It loads nothing now.
+/// Whether modprobe(8) would load a module, by the rules of modprobe.d(5). This is a dry run.
 fn modprobe_would_load(module: &str) -> bool {
     let Ok(modprobe) = std::fs::read_to_string(MODPROBE_SYSCTL) else { return false };
     let modprobe = Path::new(modprobe.trim());
@@ -74,7 +74,7 @@ fn modprobe_would_load(module: &str) -> bool {
     modprobe.is_absolute() && process::run(&call).is_ok_and(|output| output.status.success())
 }
 
-/// Whether the host has the list of modules of the running kernel, including those that are built in.
+/// Whether `modules.dep` exists for the running kernel, so that modprobe(8) can look up modules.
 fn has_module_list() -> bool {
     let Ok(system) = nix::sys::utsname::uname() else { return false };
     Path::new("/lib/modules").join(system.release()).join("modules.dep").exists()

@@ -33,8 +33,8 @@ pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, run_in_net
 pub use route::{find_holder, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;
 
-/// Makes this process list the host's links, sets and chains again only if they have changed. It is for commands that
-/// visit every network or container. Call it in the host's network namespace.
+/// Enables a process-wide cache of the host's links and of nftables sets and chains, which are then listed again only
+/// after a change. For commands that visit every network or container. Call it in the host's network namespace.
 pub fn cache_lists() {
     link::cache::enable();
     netfilter::cache_lists();

@@ -48,9 +48,6 @@ pub struct HostMonitor(Netlink);
 
 impl HostMonitor {
     /// Subscribes to the notifications, in the network namespace of the calling thread.
-    ///
-    /// # Errors
-    /// If the socket cannot be opened.
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::ROUTE)?;
         socket.join(RTNLGRP_LINK)?;
@@ -70,9 +67,6 @@ impl HostMonitor {
     }
 
     /// Reads the notifications that have arrived. Does not wait.
-    ///
-    /// # Errors
-    /// If the socket fails.
     pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
         let mut changes = Vec::new();
         loop {
@@ -108,7 +102,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         // `ifi_change` has the flags that have changed, `ifi_flags` their values.
         RTM_NEWLINK if !has_up_flag(12) => None,
         RTM_NEWLINK if has_up_flag(8) => Some(HostChange::LinkImproved),
-        // All flags of a new link have changed.
+        // A new link is reported with all bits of `ifi_change` set. It has not gone down.
         RTM_NEWLINK if number_at(12) == Some(u32::MAX) => None,
         RTM_NEWLINK => number_at(4).map(HostChange::LinkDegraded),
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(3) == Some(&RT_SCOPE_LINK) => None,

@@ -20,7 +20,7 @@ use crate::netns::{NSFS_MAGIC, THREAD_NETNS};
 /// The directory of named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
 
-/// The path of a named network namespace.
+/// Returns the path of a named network namespace.
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
     Path::new(DIRECTORY).join(name)
@@ -76,8 +76,8 @@ pub fn remove(name: &str) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// The names of all files in [`DIRECTORY`], sorted, and whether each is a namespace. Unmounting a namespace leaves an
-/// empty file behind.
+/// Returns the names of all files in [`DIRECTORY`], sorted, and whether each is a namespace. Unmounting a namespace
+/// leaves an empty file behind.
 ///
 /// # Errors
 /// If the directory cannot be read. If it does not exist, there are no names.
@@ -96,9 +96,6 @@ pub fn is_namespace(path: &Path) -> bool {
 }
 
 /// Waits until another program has mounted a namespace at `path`. Returns `false` after the timeout.
-///
-/// # Errors
-/// If the mounts cannot be watched.
 pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
     let (mounts, start) = (File::open("/proc/self/mountinfo")?, Instant::now());
     while !is_namespace(path) {
@@ -114,7 +111,7 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
 /// Creates [`DIRECTORY`] and makes it a shared mount, so that unmounting a name also unmounts it in the mount
 /// namespaces of containers.
 ///
-/// The lock prevents that two processes mount it at the same time. It would be mounted twice.
+/// The lock keeps two concurrent processes from both bind-mounting the directory.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(DIRECTORY)?;
     let directory = File::open(DIRECTORY)?;

@@ -24,15 +24,15 @@ pub const BROADCAST: Mac = Mac([0; 6]);
 /// An entry of a forwarding or neighbour table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// In the forwarding table of a VXLAN device: the host of a MAC address. For [`BROADCAST`], there is one for each
-    /// host.
+    /// In the forwarding table of a VXLAN device: the host of a MAC address. For [`BROADCAST`], there is an entry for
+    /// each host.
     Tunnel {
         /// The MAC address.
         mac: Mac,
         /// The host's tunnel address.
         vtep: IpAddr,
     },
-    /// In the forwarding table of a bridge: a MAC address is behind this port.
+    /// In the forwarding table of a bridge: a MAC address is reached through this port.
     Port {
         /// The MAC address.
         mac: Mac,
@@ -81,19 +81,19 @@ pub struct ListedEntry {
 }
 
 impl ListedEntry {
-    /// Whether it does not age, and packets do not change it.
+    /// Whether the entry does not age, and packets do not change it.
     #[must_use]
     pub const fn is_static(&self) -> bool {
         self.state & (NUD_NOARP | NUD_PERMANENT) != 0
     }
 
-    /// Whether a control plane has written it.
+    /// Whether a control plane has written the entry (`extern_learn`).
     #[must_use]
     pub const fn is_external(&self) -> bool {
         self.flags & NTF_EXT_LEARNED != 0
     }
 
-    /// Whether it is for the address of a bridge or port itself.
+    /// Whether the entry is for the MAC address of the bridge or port itself.
     #[must_use]
     pub const fn is_own_address(&self) -> bool {
         matches!(self.entry, Entry::Port { .. }) && self.state & NUD_PERMANENT != 0
@@ -111,9 +111,9 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
 }
 
 /// Creates or replaces a static entry of the link `index`. It does not expire, but a bridge changes it if the MAC
-/// address appears behind another port.
+/// address appears on another port.
 pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
-    // The kernel cannot replace entries for broadcasts, because there are several. Appending an existing one is no
+    // The kernel cannot replace entries for broadcasts, because there are several. Appending an existing entry is no
     // error.
     let add = if matches!(entry, Entry::Tunnel { mac: BROADCAST, .. }) { flags::APPEND } else { flags::REPLACE };
     write(batch, RTM_NEWNEIGH, flags::CREATE | add, index, entry, origin);
@@ -130,9 +130,8 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
         // FRR uses NOARP for remote endpoints, too.
         Origin::ControlPlane => (NTF_EXT_LEARNED, NUD_NOARP),
     };
-    // NTF_SELF is the forwarding table of the device itself, NTF_MASTER that of the bridge which it is a port of. For a
-    // bridge, NOARP is a static entry, and PERMANENT is an address of the bridge itself. VXLAN devices also need
-    // REACHABLE.
+    // NTF_SELF is the forwarding table of the device itself, NTF_MASTER the table of its bridge. For a bridge, NOARP is
+    // a static entry, and PERMANENT is an address of the bridge itself. VXLAN devices also need REACHABLE.
     let (family, state, table, mac, ip) = match entry {
         Entry::Tunnel { mac, vtep } => (AF_BRIDGE, NUD_NOARP | NUD_REACHABLE, NTF_SELF, mac, Some(vtep)),
         Entry::Port { mac } => (AF_BRIDGE, NUD_NOARP, NTF_MASTER, mac, None),
@@ -174,9 +173,6 @@ fn entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEn
 }
 
 /// Lists all forwarding and neighbour entries of the network namespace.
-///
-/// # Errors
-/// If the kernel does not list them.
 pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
     let mut all = Vec::new();
     for family in [AF_BRIDGE, 0] {
@@ -186,7 +182,7 @@ pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
     Ok(all)
 }
 
-/// The static entries for a bridge port, in the forwarding tables of the port and of its bridge.
+/// Returns the static entries for a bridge port, in the forwarding tables of the port and of its bridge.
 pub(crate) fn list_fdb(sockets: &mut Sockets, netns: Netns, port: u32) -> Result<Vec<FdbEntry>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETNEIGH, &header(AF_BRIDGE, port, 0, 0));
     sockets.dump(netns, "list forwarding entries", request, |message| {
@@ -199,7 +195,7 @@ pub(crate) fn list_fdb(sockets: &mut Sockets, netns: Netns, port: u32) -> Result
     })
 }
 
-/// The permanent neighbours of a link, IPv4 and IPv6, without those of a control plane.
+/// Returns a link's permanent IPv4 and IPv6 neighbours, except for entries that a control plane has written.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Neighbour>, KernelError> {
     let request = |batch: &mut Batch| {
         batch.list(RTM_GETNEIGH, &header(0, 0, 0, 0));

@@ -21,11 +21,11 @@ pub(crate) const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 #[derive(Debug)]
 pub struct Sandbox {
     pub(crate) netns: SandboxNetns,
-    /// An rtnetlink socket of the host. [`Sandbox::open`] needs one, and the rest of the call uses it, too.
+    /// An rtnetlink socket of the host. [`Sandbox::open`] opens it, and the rest of the call reuses it.
     pub(crate) host_socket: Netlink,
 }
 
-/// The network namespace of a sandbox, and that of the host to return to.
+/// The network namespace of a sandbox, and the host's namespace to return to.
 #[derive(Debug)]
 pub(crate) struct SandboxNetns {
     path: String,
@@ -40,7 +40,7 @@ pub enum SandboxError {
     Missing,
     /// The file is not a network namespace. Unmounting a namespace leaves such a file behind.
     NotANetns,
-    /// It is the network namespace of the host, in which the plugin runs.
+    /// The file is the network namespace of the host, in which the plugin runs.
     HostNetns,
     /// The file cannot be opened.
     Unreadable(io::Error),
@@ -60,7 +60,7 @@ impl fmt::Display for SandboxError {
 /// Whether a namespace file is a network namespace (`NS_GET_NSTYPE`, ioctl_ns(2)). Also true on kernels before 4.11,
 /// which cannot tell.
 fn is_network(file: &File) -> bool {
-    // SAFETY: the request takes no argument and touches no memory of ours; the descriptor is open.
+    // SAFETY: the request takes no argument and touches no memory of this process; the descriptor is open.
     let kind = unsafe { libc::ioctl(file.as_raw_fd(), libc::NS_GET_NSTYPE) };
     kind == libc::CLONE_NEWNET || kind < 0
 }
@@ -76,10 +76,10 @@ pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
 /// Opens the network namespace of any socket.
 ///
 /// # Errors
-/// If it is no socket, or this process lacks `CAP_NET_ADMIN` there.
+/// If the descriptor is not a socket, or this process lacks `CAP_NET_ADMIN` in the socket's namespace.
 pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
     const SIOCGSKNS: libc::Ioctl = 0x894c;
-    // SAFETY: the request takes no argument and touches no memory of ours; the descriptor is open.
+    // SAFETY: the request takes no argument and touches no memory of this process; the descriptor is open.
     let descriptor = unsafe { libc::ioctl(socket.as_raw_fd(), SIOCGSKNS) };
     if descriptor < 0 {
         return Err(io::Error::last_os_error());
@@ -88,8 +88,8 @@ pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
     Ok(unsafe { File::from_raw_fd(descriptor) })
 }
 
-/// The cookie of a socket's network namespace (`SO_NETNS_COOKIE`). Unlike an inode, it is never used again. `None` on
-/// kernels before 5.14.
+/// Returns the cookie of a socket's network namespace (`SO_NETNS_COOKIE`). Unlike an inode number, a cookie is never
+/// reused. `None` on kernels before 5.14.
 #[must_use]
 pub fn netns_cookie(socket: BorrowedFd<'_>) -> Option<u64> {
     const SO_NETNS_COOKIE: libc::c_int = 71;
@@ -138,13 +138,13 @@ impl Sandbox {
         Ok(Self { netns: SandboxNetns { path: path.to_owned(), file, host }, host_socket })
     }
 
-    /// The path with which it was opened.
+    /// Returns the path with which the sandbox was opened.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.netns.path
     }
 
-    /// Whether it belongs to another user namespace than the machine's own, like those of rootless podman.
+    /// Whether the sandbox is owned by a user namespace other than the initial user namespace, as with rootless podman.
     #[must_use]
     pub fn is_in_user_namespace(&self) -> bool {
         /// `PROC_USER_INIT_INO`.
@@ -176,8 +176,7 @@ impl SandboxNetns {
     /// Runs `work` in the sandbox's network namespace, then returns to the host's. No other function changes the
     /// network namespace.
     ///
-    /// Aborts the process if it cannot return. Otherwise everything after it would change the sandbox instead of the
-    /// host.
+    /// Aborts the process if it cannot return. Otherwise all later code would change the sandbox instead of the host.
     ///
     /// # Errors
     /// If the namespace cannot be entered. Then `work` was not run.

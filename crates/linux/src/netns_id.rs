@@ -1,4 +1,5 @@
-//! Ids by which a network namespace refers to others (`RTM_NEWNSID`, `RTM_GETNSID`; `linux/net_namespace.h`).
+//! Netns IDs, by which a network namespace refers to other namespaces (`RTM_NEWNSID`, `RTM_GETNSID`;
+//! `linux/net_namespace.h`).
 
 use std::os::fd::RawFd;
 
@@ -12,7 +13,7 @@ use crate::sockets::Sockets;
 const HEADER: usize = 4;
 const NETNSA_NSID: u16 = 1;
 const NETNSA_FD: u16 = 3;
-/// In a request: the kernel chooses an id. In an answer: the namespace has no id.
+/// In a request: the kernel chooses an id. In a reply: the namespace has no id.
 const NETNSA_NSID_NOT_ASSIGNED: i32 = -1;
 
 /// Adds a request that gives a network namespace an id. The kernel refuses it with `EEXIST` if the namespace has an id.
@@ -22,7 +23,7 @@ pub(crate) fn assign(batch: &mut Batch, netns: RawFd) {
     batch.u32(NETNSA_FD, netns.cast_unsigned());
 }
 
-/// The id that a network namespace has on the host. `what` is the text for an error.
+/// Returns the id that a network namespace has on the host. `what` is the text for an error.
 pub(crate) fn get(sockets: &mut Sockets, netns: RawFd, what: &str) -> Result<Option<i32>, KernelError> {
     let request = |batch: &mut Batch| {
         batch.message(RTM_GETNSID, 0, &[0; HEADER]);
@@ -31,7 +32,7 @@ pub(crate) fn get(sockets: &mut Sockets, netns: RawFd, what: &str) -> Result<Opt
     sockets.get(Netns::Host, &|| what.to_owned(), &[], request, parse)
 }
 
-/// The ids of all network namespaces that have one on the host.
+/// Returns the ids of all network namespaces that have one on the host.
 pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETNSID, &[0; HEADER]);
     sockets.dump(Netns::Host, "list the ids of network namespaces", request, parse)

@@ -17,7 +17,7 @@ use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
 pub(crate) const HEADER: usize = 12;
-/// The crate libc does not have it for musl.
+/// Makes a route lookup return the matching table entry. The crate libc lacks this flag for musl.
 pub(crate) const RTM_F_FIB_MATCH: u32 = 0x2000;
 const RTNH_F_ONLINK: u8 = 4;
 const RTAX_MTU: u16 = 2;
@@ -28,7 +28,7 @@ const IPV4_DUMMY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8));
 /// The first address of 2000::/3, the global unicast addresses.
 const FIRST_GLOBAL_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0));
 
-/// An address of the Internet to which no host has a special route.
+/// Returns an address that normally matches only the default route, so that a lookup finds that route.
 #[must_use]
 pub const fn outside_address(family: Family) -> IpAddr {
     if family.is_v6() { FIRST_GLOBAL_IPV6 } else { IPV4_DUMMY }
@@ -56,13 +56,13 @@ pub(crate) fn delete(batch: &mut Batch, route: &Route) {
 /// Begins a message with the attributes that identify a route.
 fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     let dst = route.dst.trunc();
-    // The header has 8 bits for the table. The attribute RTA_TABLE has the number of others.
+    // The header has 8 bits for the table. The attribute RTA_TABLE carries larger table numbers.
     let table = route.table.map_or(Some(RT_TABLE_MAIN), |table| u8::try_from(table).ok());
     let mut header = [0; HEADER];
     header[0] = family(dst.addr());
     header[1] = dst.prefix_len();
     header[4] = table.unwrap_or(0);
-    // RTPROT_UNSPEC deletes a route of any protocol, also one of the kernel or of a routing daemon.
+    // RTPROT_UNSPEC deletes a route of any protocol, including a route of the kernel or of a routing daemon.
     header[5] = match kind {
         // systemd-networkd deletes routes without a link if they have another protocol.
         RTM_NEWROUTE if route.link == 0 => RTPROT_KERNEL,
@@ -89,19 +89,19 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     }
 }
 
-/// The type of the routes by the link with this index.
+/// Returns the route type for an output link: `unreachable` for the index 0, otherwise `unicast`.
 const fn type_of(link: u32) -> u8 {
     if link == 0 { RTN_UNREACHABLE } else { RTN_UNICAST }
 }
 
-/// The route by which a network namespace sends packets to an address. `None` if it has no such route.
+/// Returns the route by which a network namespace sends packets to an address. `None` if it has no such route.
 pub(crate) fn lookup(sockets: &mut Sockets, netns: Netns, to: IpAddr) -> Result<Option<RouteLookup>, KernelError> {
     let absent = [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::ESRCH];
     let what = || format!("look up the route to {to} {netns}");
     sockets.get(netns, &what, &absent, |batch| request_lookup(batch, to), parse_lookup)
 }
 
-/// The index of the host's link with the default route, of IPv4 or else of IPv6.
+/// Returns the index of the host's link with the IPv4 default route, or else with the IPv6 default route.
 pub(crate) fn uplink(sockets: &mut Sockets) -> Result<Option<u32>, KernelError> {
     let route = match lookup(sockets, Netns::Host, IPV4_DUMMY)? {
         None => lookup(sockets, Netns::Host, FIRST_GLOBAL_IPV6)?,
@@ -111,9 +111,6 @@ pub(crate) fn uplink(sockets: &mut Sockets) -> Result<Option<u32>, KernelError> 
 }
 
 /// Whether an address belongs to the network namespace of the calling thread. Broadcast and multicast addresses do not.
-///
-/// # Errors
-/// If the kernel cannot be asked.
 pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
     let failed = |error: std::io::Error| KernelError::io(format!("look up the route to {address}"), &error);
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
@@ -124,11 +121,8 @@ pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
     Ok(answer.is_ok_and(|route| route.is_some_and(|route| route.local)))
 }
 
-/// Says who has an address that no container on the host's LAN may get: the host itself, or the router of its default
-/// route. `None` if neither has it.
-///
-/// # Errors
-/// If the kernel cannot be asked.
+/// Returns "the host" or "the host's router" if the host or its default gateway has `address`, for an error message. A
+/// container on the host's LAN must not get such an address.
 pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError> {
     let failed = |error: std::io::Error| KernelError::io(format!("look up the route to {address}"), &error);
     let outside = outside_address(Family::of(address));
@@ -145,7 +139,7 @@ pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError>
         Some(route) if route.gateway == Some(address) => holder = Some("the host's router"),
         _ => {}
     };
-    // If there is no route, the answer is an error.
+    // Ignore refusals: they mean that there is no route to the address.
     socket.exchange(&batch, look_up).map_err(failed)?;
     Ok(holder)
 }
@@ -154,8 +148,7 @@ fn request_lookup(batch: &mut Batch, to: IpAddr) {
     let mut header = [0; HEADER];
     header[0] = family(to);
     header[1] = if to.is_ipv4() { 32 } else { 128 };
-    // The kernel answers with the route from the table. Without this flag the answer for a local address always has the
-    // link lo.
+    // Ask for the matching table entry. Without this flag, the reply for a local address always names `lo`.
     header[8..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
     batch.message(RTM_GETROUTE, 0, &header);
     batch.ip(RTA_DST, to);
@@ -175,8 +168,8 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     })
 }
 
-/// The routes that leave by a link, IPv4 and IPv6, of all tables but `local`. Those of type `unreachable` if the index
-/// is 0.
+/// Returns the IPv4 and IPv6 routes through a link, from all tables except `local`. For the index 0, returns the
+/// `unreachable` routes.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; HEADER];
@@ -187,7 +180,8 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec
     sockets.dump(netns, "list routes", request, |message| parse_routes(message, link))
 }
 
-/// The default routes of the main table, IPv4 first. A route with several next hops is returned once for each of them.
+/// Returns the default routes of the main table, IPv4 first. A route with several next hops is returned once for each
+/// of them.
 pub(crate) fn list_default(sockets: &mut Sockets, netns: Netns) -> Result<Vec<DefaultRoute>, KernelError> {
     let mut header = [0; HEADER];
     header[4] = RT_TABLE_MAIN;
@@ -207,7 +201,7 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
 }
 
 /// Parses a route. Returns one value for each next hop that leaves by the link `index`, or one for an unreachable route
-/// if it is 0.
+/// if `index` is 0.
 fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let (family, prefix_length, scope) = (header[0], header[1], header[6]);
@@ -249,7 +243,7 @@ pub(crate) struct NextHop {
     onlink: bool,
 }
 
-/// The next hops of a route.
+/// Returns the next hops of a route.
 pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHop> {
     let Some(mut rest) = attributes.find(RTA_MULTIPATH) else {
         let link = attributes.find(RTA_OIF).map_or(0, read_u32);
@@ -258,7 +252,7 @@ pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHo
     };
 
     let mut next_hops = Vec::new();
-    // Each is a `struct rtnexthop` (length, flags, hops, index of the link) with attributes.
+    // Each next hop is a `struct rtnexthop` (length, flags, hops, index of the link) with attributes.
     while rest.len() >= 8 {
         let length = usize::from(read_u16(rest)).clamp(8, rest.len());
         let gateway = Attributes::inside(&rest[8..length]).find(RTA_GATEWAY).and_then(parse_ip);

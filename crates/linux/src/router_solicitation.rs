@@ -8,14 +8,14 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket, sockopt,
 };
 
-/// Sends a router solicitation (RFC 4861) on the link with this index. The kernel sends its own only when a link comes
-/// up, and routers may wait half an hour between two advertisements.
+/// Sends a router solicitation (RFC 4861) on the link with this index. The kernel sends solicitations only when a link
+/// comes up, and routers may wait half an hour between two advertisements.
 ///
 /// # Errors
 /// Without `CAP_NET_RAW`, or if the link has no link-local address yet.
 pub fn solicit_routers(link: u32) -> io::Result<()> {
     const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
-    /// The kernel fills in the checksum.
+    /// An ICMPv6 router solicitation (type 133). The kernel fills in the checksum.
     const SOLICITATION: [u8; 8] = [133, 0, 0, 0, 0, 0, 0, 0];
     let socket = socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)?;
     // Routers ignore a solicitation with another hop limit.

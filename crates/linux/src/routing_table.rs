@@ -1,4 +1,4 @@
-//! Asks the kernel where it sends a packet, and names the route or rule that decides, in the words of `ip`.
+//! Looks up where the kernel routes a packet, and describes the deciding route or rule in iproute2's syntax.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use crate::rtnetlink::{AF_INET, AF_INET6, family, parse_ip};
 use crate::rule::{FR_ACT_TO_TBL, FRA_IIFNAME, FRA_PRIORITY};
 use crate::sockets::Sockets;
 
-/// Without this flag, the answer for IPv4 always has the table `main`.
+/// Makes an IPv4 route lookup report the table of the route. Without this flag, the reply always says `main`.
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
 const RTM_F_CLONED: u32 = 0x200;
 const FIB_RULE_INVERT: u32 = 2;
@@ -23,16 +23,16 @@ const FIB_RULE_INVERT: u32 = 2;
 /// A packet that the host sends or forwards.
 #[derive(Debug, Clone, Copy)]
 pub struct Packet<'a> {
-    /// Its destination.
+    /// The packet's destination address.
     pub to: IpAddr,
-    /// Its source, and the index and the name of the link by which it arrives: 0 and `lo` if the host sends it.
+    /// The packet's source address, and the index and name of its input link: 0 and `lo` if the host sends the packet.
     pub from: Option<(IpAddr, u32, &'a str)>,
 }
 
 /// The route that the kernel chooses for a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChosenRoute {
-    /// The indexes of the links of its next hops. There is at least one.
+    /// The link index of each of the route's next hops. Never empty.
     pub links: Vec<u32>,
     dst: IpNet,
     gateway: Option<IpAddr>,
@@ -57,18 +57,12 @@ struct Rule {
 pub struct RoutingTable(Sockets);
 
 impl RoutingTable {
-    /// Opens those of the calling thread's network namespace.
-    ///
-    /// # Errors
-    /// If no netlink socket can be opened.
+    /// Opens a socket to read the routes and rules of the calling thread's network namespace.
     pub fn open() -> Result<Self, KernelError> {
         Sockets::open(None).map(Self)
     }
 
-    /// Like `ip route get fibmatch`. `None` if the kernel drops the packet.
-    ///
-    /// # Errors
-    /// If the kernel cannot be asked.
+    /// Looks up the route for a packet, like `ip route get fibmatch`. `None` if the kernel drops the packet.
     pub fn route(&mut self, Packet { to, from }: Packet<'_>) -> Result<Option<ChosenRoute>, KernelError> {
         let length = IpNet::from(to).prefix_len();
         let mut header = [0; HEADER];
@@ -90,30 +84,23 @@ impl RoutingTable {
         Ok(answer.map_err(|error| KernelError::io(format!("look up the route to {to}"), &error))?.ok().flatten())
     }
 
-    /// The routes of the main table, once for each next hop. Those that refuse packets have the link 0.
-    ///
-    /// # Errors
-    /// If they cannot be listed.
+    /// Returns the routes of the main table, once for each next hop. `unreachable`, `prohibit` and `blackhole` routes
+    /// have the link index 0.
     pub fn main_routes(&mut self) -> Result<Vec<Route>, KernelError> {
         let mut header = [0; HEADER];
         header[4] = RT_TABLE_MAIN;
         self.0.dump(Netns::Host, "list routes", |batch| batch.list(RTM_GETROUTE, &header), parse_main_route)
     }
 
-    /// A route of a packet, with the rule that selects its table. `link` is the name of its link.
-    ///
-    /// # Errors
-    /// If the rules cannot be listed.
+    /// Describes a packet's route for a message, with the rule that selects its table. `link` is the name of the output
+    /// link.
     pub fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute, link: &str) -> Result<String, KernelError> {
         let via = route.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
         let text = format!("{}{via} dev {link}", prefix(route.dst));
         Ok(name_route(&text, route.table, &self.rules_for(packet)?))
     }
 
-    /// The route or rule that refuses a packet for which [`RoutingTable::route`] finds none.
-    ///
-    /// # Errors
-    /// If routes or rules cannot be listed.
+    /// Describes the route or rule that rejects a packet. For packets for which [`RoutingTable::route`] returns `None`.
     pub fn find_refusal(&mut self, packet: Packet<'_>) -> Result<Option<String>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETROUTE, &[0; HEADER]);
         let covering = |message: &Message<'_>| parse_route(message).filter(|route| route.dst.contains(&packet.to));
@@ -121,7 +108,7 @@ impl RoutingTable {
 
         let rules = self.rules_for(packet)?;
         for rule in &rules {
-            // Rules and routes have the same numbers for what they do.
+            // The rejecting rule actions (`FR_ACT_*`) have the same numbers as the route types (`RTN_*`).
             if let Some(action) = refusal(rule.action) {
                 return Ok(Some(format!("the rule {} ({action}) of `ip rule`", rule.priority)));
             }
@@ -134,7 +121,7 @@ impl RoutingTable {
         Ok(None)
     }
 
-    /// The rules whose addresses and interface match a packet, in their order.
+    /// Returns the rules whose addresses and interface match a packet, in their order.
     fn rules_for(&mut self, Packet { to, from }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;
@@ -171,8 +158,8 @@ const fn refusal(kind: u8) -> Option<&'static str> {
     }
 }
 
-/// The headers of routes and rules have the same layout, and so have these attributes. `None` for other families than
-/// IPv4 and IPv6.
+/// Parses the source, destination and table of a route or a rule; both encode them alike. Returns `None` for families
+/// other than IPv4 and IPv6.
 fn parse_common(header: &[u8], attributes: Attributes<'_>) -> Option<(IpNet, IpNet, u32)> {
     let unspecified = match header[0] {
         AF_INET => IpAddr::from([0u8; 4]),

@@ -6,7 +6,7 @@ pub(crate) const AF_INET: u8 = 2;
 pub(crate) const AF_BRIDGE: u8 = 7;
 pub(crate) const AF_INET6: u8 = 10;
 
-/// The address family of an IP address: `AF_INET` or `AF_INET6`.
+/// Returns the address family of an IP address: `AF_INET` or `AF_INET6`.
 pub(crate) const fn family(address: IpAddr) -> u8 {
     match address {
         IpAddr::V4(_) => AF_INET,

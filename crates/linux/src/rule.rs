@@ -24,7 +24,7 @@ const FRA_PROTOCOL: u16 = 21;
 pub(crate) const FR_ACT_TO_TBL: u8 = 1;
 const FR_ACT_PROHIBIT: u8 = 8;
 
-/// Adds a rule. The kernel refuses it with `EEXIST` if there is an identical one.
+/// Adds a rule. The kernel refuses it with `EEXIST` if an identical rule exists.
 pub(crate) fn add(batch: &mut Batch, rule: &RoutingRule) {
     rule_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
 }
@@ -59,7 +59,7 @@ fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
     batch.u32(FRA_FWMASK, 0);
 }
 
-/// The rules of the host that the kernel or a plugin has created, IPv4 and IPv6.
+/// Returns the rules of the host that the kernel or a plugin has created, IPv4 and IPv6.
 pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelError> {
     match sockets.dump(Netns::Host, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse) {
         // The kernel was built without policy routing.
@@ -91,7 +91,8 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     })
 }
 
-/// Adds a rule for packets from one address. The kernel chooses its priority, before that of the table `main`.
+/// Adds a rule for packets from one address. The kernel chooses a priority that puts it before the rule for the table
+/// `main`.
 pub(crate) fn add_for_source(batch: &mut Batch, rule: &SourceRule) {
     source_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
     // systemd-networkd in the container deletes rules with any other protocol.
@@ -113,7 +114,7 @@ fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
     batch.u32(FRA_TABLE, rule.table);
 }
 
-/// The rules of the sandbox for packets from a single address, IPv4 and IPv6, including those of other programs.
+/// Returns the rules of the sandbox for packets from a single address, IPv4 and IPv6, including other programs' rules.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
     match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {

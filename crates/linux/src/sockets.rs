@@ -16,7 +16,7 @@ const MAX_HOST_LINKS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Sockets {
     host: Netlink,
-    /// Opened when it is first needed, because most calls of DEL do not need it.
+    /// The sandbox's socket. Opened on first use, because most calls of DEL do not need it.
     sandbox: Option<Netlink>,
     sandbox_netns: Option<SandboxNetns>,
     /// Names and indexes of host links that this call has looked up or created. ADD finds the bridge of a new veth
@@ -58,7 +58,7 @@ impl Sockets {
         netns::open_netns_of(&self.host).map_err(|error| KernelError::io("open the host's network namespace", &error))
     }
 
-    /// The socket of a network namespace.
+    /// Returns the socket of a network namespace.
     pub(crate) fn socket(&mut self, netns: Netns) -> Result<&mut Netlink, KernelError> {
         match netns {
             Netns::Host => Ok(&mut self.host),
@@ -72,8 +72,8 @@ impl Sockets {
         }
     }
 
-    /// Runs `work` in a network namespace. Entering the sandbox costs two system calls, so the first time its socket is
-    /// opened, too.
+    /// Runs `work` in a network namespace. Entering the sandbox costs two system calls, so the first visit also opens
+    /// the sandbox's socket.
     pub(crate) fn run_in<T>(&mut self, netns: Netns, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         let sandbox = match netns {
             Netns::Host => return Ok(work()),
@@ -87,7 +87,8 @@ impl Sockets {
         Ok(result)
     }
 
-    /// Sends requests together and returns the kernel's answer to the last one. `what` is the text for other errors.
+    /// Sends requests in one batch, and returns the kernel's reply to the last request. `what` describes the operation
+    /// in I/O errors.
     pub(crate) fn send(
         &mut self,
         netns: Netns,
@@ -140,12 +141,12 @@ pub(crate) fn open_rtnetlink() -> Result<Netlink, KernelError> {
     Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open an rtnetlink socket", &error))
 }
 
-/// The error of a request for the sandbox in a call that has none.
+/// Returns the error of a request for the sandbox in a call that has none.
 fn no_sandbox() -> KernelError {
     KernelError::other("enter the sandbox", "it does not exist any more")
 }
 
-/// The error of a request that the kernel has refused. `what` is its verb and object.
+/// Returns the error of a request that the kernel has refused. `what` is its verb and object.
 pub(crate) fn refused(what: String, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
 }

@@ -18,7 +18,7 @@ use system::user_namespace::run_path;
 #[derive(Debug, Default)]
 pub(crate) struct HostStateFiles;
 
-/// The path of a new file before it replaces an older one.
+/// Returns the temporary path under which a file is written before it replaces the old file.
 fn temporary_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!(".{name}.new"))
 }

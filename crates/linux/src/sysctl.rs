@@ -1,5 +1,5 @@
-//! Sysctls: files below `/proc/sys`. Those below `/proc/sys/net` belong to the network namespace of the thread that
-//! opens them.
+//! Sysctls: files below `/proc/sys`. The sysctls below `/proc/sys/net` belong to the network namespace of the thread
+//! that opens them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -37,7 +37,7 @@ fn write_file(key: &str, value: &str) -> io::Result<()> {
     File::options().write(true).open(path(key)?)?.write_all(value.as_bytes())
 }
 
-/// The file of a sysctl. Refuses a key that leads out of `/proc/sys`.
+/// Returns the file of a sysctl. Refuses a key that leads out of `/proc/sys`.
 fn path(key: &str) -> io::Result<String> {
     if key.split('/').any(|part| part.is_empty() || part == "." || part == "..") {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));

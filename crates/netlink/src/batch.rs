@@ -16,12 +16,12 @@ pub struct Batch {
     start: usize,
     /// The sequence number of the first message.
     pub(crate) first: u32,
-    /// The sequence number after that of the last message.
+    /// The sequence number that the next message will get.
     pub(crate) next: u32,
 }
 
 impl Batch {
-    /// An empty batch. `first` is the sequence number of its first message.
+    /// Returns an empty batch. `first` is the sequence number of its first message.
     pub(crate) const fn new(first: u32) -> Self {
         Self { bytes: Vec::new(), start: 0, first, next: first }
     }

@@ -1,8 +1,8 @@
 //! Netlink sockets, and encoding and decoding of netlink messages (RFC 3549, `linux/netlink.h`).
 //!
-//! `linux` uses it for rtnetlink, `netfilter` for nf_tables and connection tracking. To change something, begin a
-//! [`Batch`] with [`Netlink::batch`], add messages and attributes, and send it with [`Netlink::exchange`]. To read one
-//! object, use [`Netlink::ask`]; to list objects, [`Netlink::dump`].
+//! `linux` uses this crate for rtnetlink, `netfilter` for nf_tables and connection tracking. To change something, begin
+//! a [`Batch`] with [`Netlink::batch`], add messages and attributes, and send it with [`Netlink::exchange`]. To read
+//! one object, use [`Netlink::ask`]; to list objects, [`Netlink::dump`].
 
 #![forbid(unsafe_code)]
 
@@ -18,9 +18,9 @@ pub use socket::{GENERIC, NETFILTER, Netlink, ROUTE};
 pub mod flags {
     /// `NLM_F_REQUEST`.
     pub(crate) const REQUEST: u16 = 0x1;
-    /// `NLM_F_ACK`: the kernel answers also if the request succeeds.
+    /// `NLM_F_ACK`: the kernel replies even if the request succeeds.
     pub const ACK: u16 = 0x4;
-    /// `NLM_F_ECHO`: the kernel answers with the object that was created.
+    /// `NLM_F_ECHO`: the kernel replies with the object that was created.
     pub const ECHO: u16 = 0x8;
     /// `NLM_F_DUMP`: list all objects.
     pub const DUMP: u16 = 0x300;
@@ -32,11 +32,11 @@ pub mod flags {
     pub const CREATE: u16 = 0x400;
     /// `NLM_F_APPEND`: add to the end of a list.
     pub const APPEND: u16 = 0x800;
-    /// `NLM_F_DUMP_INTR` on answers: the table has changed during the dump.
+    /// `NLM_F_DUMP_INTR` on replies: the table has changed during the dump.
     pub(crate) const DUMP_INTR: u16 = 0x10;
     /// `NLM_F_CAPPED` on errors: only the header of the request is sent back.
     pub(crate) const CAPPED: u16 = 0x100;
-    /// `NLM_F_ACK_TLVS` on answers: attributes follow, for example the kernel's error text.
+    /// `NLM_F_ACK_TLVS` on replies: attributes follow, for example the kernel's error text.
     pub(crate) const ACK_TLVS: u16 = 0x200;
 }
 

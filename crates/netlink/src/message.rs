@@ -23,27 +23,28 @@ pub struct Message<'a> {
     pub kind: u16,
     /// `nlmsg_flags`.
     pub flags: u16,
-    /// Sequence number of the request that it answers, 0 for events.
+    /// Sequence number of the request that this message replies to, 0 for events.
     pub sequence: u32,
     /// Everything after `struct nlmsghdr`.
     pub payload: &'a [u8],
 }
 
 impl<'a> Message<'a> {
-    /// The attributes. `header` is the length of the fixed header before them, for example of `struct ifinfomsg`.
+    /// Returns the message's attributes. `header` is the length of the fixed header before them, for example of `struct
+    /// ifinfomsg`.
     pub fn attributes(&self, header: usize) -> Attributes<'a> {
         Attributes { bytes: self.payload.get(aligned(header)..).unwrap_or_default() }
     }
 
-    /// The fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter than the
-    /// header.
+    /// Returns the fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter
+    /// than the header.
     pub fn parts(&self, kind: u16, header: usize) -> Option<(&'a [u8], Attributes<'a>)> {
         let bytes = self.payload.get(..header).filter(|_| self.kind == kind)?;
         Some((bytes, self.attributes(header)))
     }
 }
 
-/// The messages in a datagram.
+/// Returns the messages in a datagram.
 pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         let header = datagram.get(..HEADER)?;
@@ -66,12 +67,12 @@ pub struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// The attributes in a nested attribute, from its value.
+    /// Returns the attributes in a nested attribute, from its value.
     pub const fn inside(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// The value of the first attribute of this type.
+    /// Returns the value of the first attribute of this type.
     pub fn find(mut self, kind: u16) -> Option<&'a [u8]> {
         self.find_map(|(found, value)| (found == kind).then_some(value))
     }
@@ -129,12 +130,12 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
     Some(Err(Refusal { errno, message: words.unwrap_or_default() }))
 }
 
-/// Reads a 32-bit value in host byte order. Returns 0 if it is too short.
+/// Reads a 32-bit value in host byte order. Returns 0 if `value` is too short.
 pub fn read_u32(value: &[u8]) -> u32 {
     value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_ne_bytes)
 }
 
-/// Reads a 16-bit value in host byte order. Returns 0 if it is too short.
+/// Reads a 16-bit value in host byte order. Returns 0 if `value` is too short.
 pub fn read_u16(value: &[u8]) -> u16 {
     value.get(..2).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes)
 }

@@ -1,4 +1,4 @@
-//! Sends messages to the kernel, and receives its answers and events.
+//! Sends messages to the kernel, and receives its replies and events.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -22,12 +22,12 @@ pub const NETFILTER: isize = protocols::NETLINK_NETFILTER;
 /// Size of the buffer for received datagrams. The kernel sends at most 32 KiB at once, or one object that is larger: a
 /// link can have alternative names of 64 KiB.
 const RECEIVE_BUFFER: usize = 72 * 1024;
-/// How much the kernel may send before it is read. All answers to one send must fit, because the kernel drops the
-/// others.
+/// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
+/// rest.
 const SOCKET_BUFFER: usize = 1 << 20;
 /// How often [`Netlink::dump`] tries again if objects change while the kernel lists them.
 const DUMP_TRIES: usize = 10;
-/// How many dumps [`Netlink::dump_changing`] puts together.
+/// How many interrupted dumps [`Netlink::dump_changing`] merges at most.
 const MERGED_DUMPS: usize = 3;
 
 /// A netlink socket. It belongs to the network namespace in which it was opened.
@@ -39,7 +39,8 @@ pub struct Netlink {
 }
 
 impl Netlink {
-    /// Opens a socket for a protocol ([`ROUTE`] or [`NETFILTER`]) in the network namespace of the calling thread.
+    /// Opens a socket for a protocol ([`ROUTE`], [`GENERIC`] or [`NETFILTER`]) in the network namespace of the calling
+    /// thread.
     pub fn open(protocol: isize) -> io::Result<Self> {
         // No bind(2): the kernel binds the socket when it sends the first message.
         let socket = Socket::new(protocol)?;
@@ -65,25 +66,25 @@ impl Netlink {
         &self.socket
     }
 
-    /// An empty batch. Send it before you begin the next one.
+    /// Returns an empty batch. Send it before creating the next batch, or both get the same sequence numbers.
     pub const fn batch(&self) -> Batch {
         Batch::new(self.sequence)
     }
 
-    /// An empty batch for one message that another process sends on this socket. Its answers may arrive at any time,
-    /// so it gets a sequence number that no other request has.
+    /// Returns an empty batch for one message that another process sends on this socket. Its replies may arrive at any
+    /// time, so it gets a sequence number that no other request has.
     pub const fn batch_for_other_process(&mut self) -> Batch {
         self.sequence = self.sequence.wrapping_add(1);
         Batch::new(self.sequence ^ (1 << 31))
     }
 
-    /// Sends a batch. The caller receives the answers with [`Netlink::receive`].
+    /// Sends a batch. The caller receives the replies with [`Netlink::receive`].
     pub fn send(&mut self, batch: &Batch) -> io::Result<()> {
         self.sequence = batch.next;
         let sent = match self.socket.send(&batch.bytes, 0) {
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
                 // The batch is larger than the send buffer. Ignore EPERM: only root on the host may exceed
-                // net.core.wmem_max, and the next send returns the error for others.
+                // net.core.wmem_max, and for other users the second send fails with EMSGSIZE again.
                 let _ = setsockopt(&self.socket, SndBufForce, &batch.bytes.len());
                 self.socket.send(&batch.bytes, 0)?
             }
@@ -92,22 +93,23 @@ impl Netlink {
         if sent == batch.bytes.len() { Ok(()) } else { Err(io::Error::from(io::ErrorKind::WriteZero)) }
     }
 
-    /// Reads the next datagram of an answer, and calls `each` for its messages, until it returns `false`.
+    /// Reads the next datagram of a reply, and calls `each` for its messages, until it returns `false`.
     ///
-    /// The kernel answers within send(2), and continues a list within recv(2). So if there is no datagram, none will
-    /// come.
+    /// Never blocks: the kernel queues replies during send(2), and continues a dump during recv(2). So a datagram that
+    /// is not queued yet will never come.
     ///
     /// # Errors
-    /// If there is none, because the kernel has dropped it.
+    /// If no datagram is queued, because the kernel has dropped the reply.
     pub fn receive(&mut self, each: impl FnMut(Message<'_>) -> bool) -> io::Result<()> {
         if self.receive_now(each)? { Ok(()) } else { Err(no_answer()) }
     }
 
-    /// Reads one datagram if one has arrived, and calls `each` for its messages, until it returns `false`. Returns
-    /// whether one had arrived.
+    /// Reads one datagram without blocking, and calls `each` for its messages until `each` returns `false`. Returns
+    /// whether a datagram was queued.
     ///
     /// # Errors
-    /// `ENOBUFS` if the kernel has dropped messages because the buffer was full. Then all others are dropped, too.
+    /// `ENOBUFS` if the kernel has dropped messages because the buffer was full. The queued messages are then
+    /// discarded, too.
     pub fn receive_now(&mut self, mut each: impl FnMut(Message<'_>) -> bool) -> io::Result<bool> {
         const RECEIVE_FLAGS: libc::c_int = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
         let length = loop {
@@ -134,11 +136,11 @@ impl Netlink {
         Ok(true)
     }
 
-    /// The id of the network namespace from which the next notification comes, on a socket with
-    /// `NETLINK_LISTEN_ALL_NSID`. `None` if it has no id.
+    /// Returns the ID of the network namespace from which the next notification comes, on a socket with
+    /// `NETLINK_LISTEN_ALL_NSID`. `None` if the namespace has no ID.
     ///
     /// # Errors
-    /// `WouldBlock` if none has arrived. `ENOBUFS` if the kernel has dropped notifications.
+    /// `WouldBlock` if no notification has arrived. `ENOBUFS` if the kernel has dropped notifications.
     pub fn next_netns_id(&self) -> io::Result<Option<i32>> {
         let mut control = nix::cmsg_space!(i32);
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK;
@@ -149,10 +151,10 @@ impl Netlink {
         }))
     }
 
-    /// Sends a batch and returns one answer for each message, in order. All messages must have [`flags::ACK`].
+    /// Sends a batch and returns one result for each message, in order. All messages must have [`flags::ACK`].
     ///
-    /// Without privileges, netfilter refuses only the first message and reads no other one, so this is the answer to
-    /// all.
+    /// A message without a reply gets the first message's result: without privileges, netfilter refuses the first
+    /// message and ignores the rest.
     ///
     /// Calls `each` for the objects that the kernel sends back ([`flags::ECHO`]).
     pub fn exchange(
@@ -219,7 +221,7 @@ impl Netlink {
     /// Begins again if objects change while the kernel lists them.
     ///
     /// # Errors
-    /// The kernel's error. `EINTR` if objects change during each of many dumps.
+    /// The kernel's error. `EINTR` if objects change during each of several attempts.
     pub fn dump<T>(
         &mut self,
         mut fill: impl FnMut(&mut Batch),
@@ -237,11 +239,8 @@ impl Netlink {
     /// Requests a list of objects like [`Netlink::dump`], also if they change all the time, like the links of a busy
     /// host.
     ///
-    /// A dump that the kernel reports as incomplete (`NLM_F_DUMP_INTR`) is repeated. If each of them is incomplete, the
-    /// result has the objects of all: some may have been deleted meanwhile, and a changed object may be there twice.
-    ///
-    /// # Errors
-    /// The kernel's error.
+    /// A dump that the kernel reports as incomplete (`NLM_F_DUMP_INTR`) is repeated. If every attempt is incomplete,
+    /// their results are merged: some objects may have been deleted meanwhile, and a changed object may be there twice.
     pub fn dump_changing<T: PartialEq>(
         &mut self,
         mut fill: impl FnMut(&mut Batch),
@@ -289,7 +288,7 @@ impl Netlink {
     }
 }
 
-/// The error if the kernel has dropped an answer.
+/// Returns the error for a reply that the kernel has dropped.
 fn no_answer() -> io::Error {
     io::Error::other("the kernel did not answer")
 }

@@ -79,6 +79,6 @@ fn lost_answers_are_an_error_and_the_next_request_works() {
 #[test]
 fn the_receive_buffer_does_not_depend_on_the_default_of_the_host() {
     let netlink = Netlink::open(ROUTE).unwrap();
-    // The kernel's own default is 208 KiB. It doubles what a program sets, and others than root may set 208 KiB.
+    // The kernel's own default is 208 KiB. It doubles what a program sets, and unprivileged users may set 208 KiB.
     assert!(getsockopt(netlink.socket(), RcvBuf).unwrap() >= 400 << 10);
 }

@@ -1,4 +1,4 @@
-//! Public keys.
+//! WireGuard public keys, and their base64 form.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The bytes of each kind of key.
+/// Length of a WireGuard public, private or preshared key, in bytes.
 pub const KEY_SIZE: usize = 32;
 
 /// The public key of a host's device. As JSON, it is the string that `wg show` prints.

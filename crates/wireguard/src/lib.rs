@@ -15,7 +15,7 @@ use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16};
 
 pub use key::{KEY_SIZE, PublicKey};
 
-/// The message type of the controller, which knows the families (`GENL_ID_CTRL`).
+/// The message type of the generic netlink controller, which resolves family names to IDs (`GENL_ID_CTRL`).
 const CONTROLLER: u16 = 0x10;
 const CTRL_CMD_GETFAMILY: u8 = 3;
 const CTRL_ATTR_FAMILY_ID: u16 = 1;
@@ -47,41 +47,41 @@ const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
 
-/// How many peers are written with one message. Its nested attributes can have 64 KiB.
+/// How many peers are written with one message. A nested attribute is limited to 64 KiB.
 const MAX_PEERS: usize = 100;
 
-/// A netlink socket, and the message type of WireGuard.
+/// A generic netlink socket for configuring WireGuard devices.
 pub struct WireGuard {
     socket: Netlink,
     family: u16,
 }
 
-/// The settings of a device.
+/// The settings of a WireGuard device.
 pub struct Settings {
-    /// `None`: it has no private key yet.
+    /// The device's public key. `None` if the device has no private key yet.
     pub public_key: Option<PublicKey>,
-    /// 0: any.
+    /// The UDP port on which the device listens. With 0, the kernel chooses a port.
     pub port: u16,
-    /// The peers, by their keys.
+    /// The peers, by their public keys.
     pub peers: BTreeMap<PublicKey, Peer>,
 }
 
-/// A peer of the device.
+/// A peer of a WireGuard device.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// All zeros if it has none.
+    /// The preshared key, or all zeros if the peer has none.
     pub preshared_key: [u8; KEY_SIZE],
-    /// From where its last packet has arrived, or where it was said to be.
+    /// The peer's UDP address: the source of its last packet, or the configured address.
     pub endpoint: Option<SocketAddr>,
-    /// Seconds between two packets that keep the connection open. 0: it may close.
+    /// The persistent keepalive interval in seconds. 0 disables keepalives.
     pub keepalive: u16,
-    /// The addresses that are reached through it (`allowed-ips`).
+    /// The addresses that are reached through the peer (`allowed-ips`).
     pub addresses: BTreeSet<IpNet>,
-    /// Time since the last handshake. `None`: there was none.
+    /// Time since the last handshake. `None` before the first handshake.
     pub handshake: Option<Duration>,
 }
 
-/// A change of a peer. What is `None` stays as it is.
+/// A change of a peer. Fields that are `None` are left unchanged.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PeerChange {
     /// Deletes the peer.
@@ -97,7 +97,7 @@ pub struct PeerChange {
 }
 
 impl WireGuard {
-    /// Opens the socket. The module is loaded when the first device is created.
+    /// Opens the socket, and looks up WireGuard's netlink family. Creating the first device loads the kernel module.
     pub fn open() -> Result<Self, KernelError> {
         const WHAT: &str = "ask the kernel for WireGuard";
         let failed = |error: io::Error| KernelError::io(WHAT, &error);
@@ -135,7 +135,7 @@ impl WireGuard {
         Ok(settings)
     }
 
-    /// Sets the private key and the UDP port of a device. Without a key, it keeps that which it has.
+    /// Sets the private key and the UDP port of a device. With `None`, the device keeps its current key.
     pub fn configure(
         &mut self,
         device: &str,
@@ -150,7 +150,7 @@ impl WireGuard {
         })
     }
 
-    /// Changes peers. One that does not exist is created, unless it is to be removed.
+    /// Adds, updates or removes peers of a device.
     pub fn change_peers(&mut self, device: &str, changes: &[(PublicKey, PeerChange)]) -> Result<(), KernelError> {
         for chunk in changes.chunks(MAX_PEERS) {
             self.write(device, &format!("change the peers of {device}"), |batch| {
@@ -240,7 +240,7 @@ fn parse_key(attributes: Attributes<'_>, kind: u16) -> Option<[u8; KEY_SIZE]> {
     attributes.find(kind)?.try_into().ok()
 }
 
-/// The time since a `struct __kernel_timespec`. `None` if it is 0.
+/// Returns the time that has passed since a `struct __kernel_timespec`. `None` if the timestamp is 0.
 fn time_since(time: &[u8]) -> Option<Duration> {
     let seconds = u64::from_ne_bytes(time.get(..8)?.try_into().ok()?);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();

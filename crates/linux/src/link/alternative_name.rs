@@ -8,15 +8,15 @@ use super::message::header;
 use crate::sockets::refused;
 
 const RTM_NEWLINKPROP: u16 = 108;
-/// With `NLA_F_NESTED`, which the kernel requires here.
+/// `IFLA_PROP_LIST` with `NLA_F_NESTED`, which the kernel requires for this attribute.
 const IFLA_PROP_LIST: u16 = 52 | 0x8000;
 const IFLA_ALT_IFNAME: u16 = 53;
 
-/// Gives a link in the network namespace of this thread another name. Programs find the link by both names. Firewall
-/// rules compare only the first one.
+/// Adds an altname to a link in the calling thread's network namespace. Programs find the link by either name, but
+/// firewall rules match only the primary name.
 ///
 /// # Errors
-/// If there is no such link, or another one has the name.
+/// If there is no such link, or another link has the name.
 pub fn add_alternative_name(link: &str, name: &str) -> Result<(), KernelError> {
     let what = || format!("give {link} the name {name}");
     let mut socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io(what(), &error))?;

@@ -58,7 +58,7 @@ pub(crate) fn add_vlans(batch: &mut Batch, index: u32, range: VlanRange) {
     vlan_message(batch, RTM_SETLINK, index, range, vlan_flags);
 }
 
-/// Deletes VLANs from the port `index`. The kernel ignores those that the port does not have.
+/// Deletes VLANs from the port `index`. The kernel ignores VLANs that the port does not have.
 pub(crate) fn delete_vlans(batch: &mut Batch, index: u32, range: VlanRange) {
     vlan_message(batch, RTM_DELLINK, index, range, 0);
 }
@@ -81,7 +81,7 @@ fn vlan_message(batch: &mut Batch, kind: u16, index: u32, range: VlanRange, vlan
     });
 }
 
-/// The VLANs of a bridge port. Needs kernel 5.6.
+/// Returns the VLANs of a bridge port. Needs kernel 5.6.
 pub(crate) fn list_vlans(sockets: &mut Sockets, netns: Netns, port: u32) -> Result<Vec<PortVlan>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; VLAN_HEADER];

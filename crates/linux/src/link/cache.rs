@@ -1,7 +1,7 @@
 //! The links of the host and of the other network namespaces, kept up to date by the kernel's notifications.
 //!
-//! Only processes that handle many networks switch it on: to list 1,000 containers takes 60 ms each time. The kernel
-//! sends a notification before it acknowledges a change, so the lists are as current as a dump.
+//! Only processes that handle many networks enable this cache: listing the links of 1,000 containers takes 60 ms each
+//! time. The kernel sends a notification before it acknowledges a change, so the lists are as current as a dump.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -57,7 +57,8 @@ fn lock() -> MutexGuard<'static, Option<LinkCache>> {
     CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The cache without what has changed. It has `None` if it is off.
+/// Locks the cache, and invalidates the entries that the kernel has reported as changed. The guard holds `None` if the
+/// cache is disabled.
 pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
     let mut guard = lock();
     if let Some(cache) = &mut *guard {
@@ -67,13 +68,13 @@ pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
 }
 
 /// Whether a link may change without a notification: the kernel does not report the alias and the group of a link that
-/// is down. Links without a group are not those of cnm.
+/// is down. Links without a group are not cnm's, and are ignored.
 fn is_unsettled(link: &Link) -> bool {
     !link.up && link.group != 0
 }
 
 impl LinkCache {
-    /// The links of the host.
+    /// Returns the links of the host.
     pub(super) fn host_links(&mut self, sockets: &mut Sockets) -> Result<impl Iterator<Item = &Link>, KernelError> {
         let links = match self.host.take() {
             Some(mut links) => {
@@ -96,13 +97,13 @@ impl LinkCache {
         Ok(self.host.insert(links).values())
     }
 
-    /// The ids of the other network namespaces.
+    /// Returns the ids of the other network namespaces.
     pub(super) fn netns_ids(&mut self, sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
         let ids = self.netns_ids.take().map_or_else(|| netns_id::list(sockets), Ok)?;
         Ok(self.netns_ids.insert(ids).clone())
     }
 
-    /// The links of another network namespace. Calls `list` if they may have changed.
+    /// Returns the links of another network namespace. Calls `list` if they may have changed.
     pub(super) fn links_of(
         &mut self,
         netns_id: i32,
@@ -122,7 +123,7 @@ impl LinkCache {
                 Err(errno) => {
                     (self.host, self.netns_ids) = (None, None);
                     self.others.clear();
-                    // The kernel has dropped notifications, and sends none until the others are read.
+                    // After ENOBUFS, keep reading: the kernel sends no new notification until the queue is empty.
                     if errno != Errno::ENOBUFS {
                         return;
                     }
@@ -131,13 +132,13 @@ impl LinkCache {
         }
     }
 
-    /// Reads the beginning of one notification, and forgets what it is about.
+    /// Reads the header of one notification, and invalidates the cached link or namespace that it refers to.
     fn read_notification(&mut self) -> Result<(), Errno> {
         let (mut bytes, mut control) = ([0; NLMSG_HEADER + 12], nix::cmsg_space!(i32));
         let mut buffers = [IoSliceMut::new(&mut bytes)];
         let socket = self.notifications.socket().as_raw_fd();
         let received = recvmsg::<()>(socket, &mut buffers, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
-        // `NETLINK_LISTEN_ALL_NSID` has the id of the namespace from which it comes.
+        // The control message `NETLINK_LISTEN_ALL_NSID` has the ID of the namespace in which the change happened.
         for message in received.cmsgs()? {
             if let ControlMessageOwned::Unknown(message) = message {
                 self.others.remove(&read_u32(&message.data_bytes).cast_signed());
@@ -146,10 +147,12 @@ impl LinkCache {
 
         let payload = &bytes[NLMSG_HEADER..];
         if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
-            // A notification with a namespace id counts, too: the host's own namespace may have an id.
+            // Invalidate the host link even if the notification has a netns ID: the host's own namespace may have an
+            // ID.
             self.changed.insert(read_u32(&payload[4..]));
         } else {
-            // `NETNSA_NSID` is the first attribute. A later namespace gets the id of a deleted one.
+            // A netns ID was assigned or freed; it is the first attribute (`NETNSA_NSID`). Drop its cached links,
+            // because the kernel reuses IDs.
             self.others.remove(&read_u32(&payload[8..]).cast_signed());
             self.netns_ids = None;
         }

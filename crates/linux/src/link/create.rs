@@ -21,7 +21,7 @@ pub(crate) fn create(sockets: &mut Sockets, spec: &LinkSpec) -> Result<CreatedLi
     created
 }
 
-/// The link that is created, and the text for errors.
+/// A link to create, and the description of the operation for error messages.
 struct Creation<'a> {
     spec: &'a LinkSpec,
     what: String,
@@ -42,8 +42,7 @@ impl Creation<'_> {
             self.create_in_sandbox(sockets, references)
         } else {
             if let (Netns::Sandbox, Some(sandbox)) = (requested_in, sandbox) {
-                // GC finds the links of the sandbox by this id later. Ignore the answer: the kernel refuses the request
-                // if the sandbox has an id.
+                // GC finds the sandbox's links by its netns ID. Ignore a refusal: the sandbox then already has an ID.
                 let _ = sockets.send(Netns::Host, &self.what, |batch| netns_id::assign(batch, sandbox))?;
             }
             match &spec.kind {
@@ -57,13 +56,13 @@ impl Creation<'_> {
             sockets.remember_link(&spec.name, created.index);
         }
         if spec.peer.as_ref().is_some_and(|peer| peer.netns == Netns::Sandbox) {
-            // Ignore errors: the link works with any sizes.
+            // Ignore errors: the GSO and GRO sizes affect only the throughput.
             let _ = offload::follow_uplink(sockets, &created, attached_to);
         }
         Ok(created)
     }
 
-    /// The index of the parent or bridge of the new link.
+    /// Returns the index of the parent or bridge of the new link.
     fn index_of(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<u32, KernelError> {
         if let Some((_, index)) = sockets.host_links.iter().find(|(cached, _)| netns == Netns::Host && cached == name) {
             return Ok(*index);
@@ -109,7 +108,7 @@ impl Creation<'_> {
 
         match created {
             Some(created) => Ok(created),
-            // All kernels that were tested have sent the new link.
+            // Fallback for a kernel that does not echo the new link. All tested kernels do.
             None => self.look_up(sockets, netns, &self.spec.name),
         }
     }
@@ -144,8 +143,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Requests a link in the sandbox under `name`, and an id for the sandbox, by which GC finds the link later. The
-    /// inner error is the kernel's answer to the request for the link.
+    /// Requests a link in the sandbox under `name`, and a netns ID for the sandbox, by which GC finds the link later.
+    /// The inner error is the kernel's reply to the request for the link.
     fn request_in_sandbox(
         &self,
         sockets: &mut Sockets,
@@ -161,7 +160,7 @@ impl Creation<'_> {
     }
 
     /// Creates a link in the sandbox under the name `temporary` and renames it. Deletes it if the final name is taken
-    /// there.
+    /// in the sandbox.
     fn create_then_rename(
         &self,
         sockets: &mut Sockets,

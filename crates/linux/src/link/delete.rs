@@ -10,11 +10,11 @@ use system::grace_period::send_in_child;
 
 use super::message;
 
-/// Deletes the link `index`, and returns the kernel's answer when the link is down and unlisted. Then its name and its
-/// addresses are free, also those of the other end of a veth pair.
+/// Deletes the link `index`, and returns as soon as the kernel has unlisted it. The names and addresses of the link and
+/// of its veth peer are free by then.
 ///
-/// A child process sends the message. The kernel echoes it at that moment (since Linux 6.2), and acknowledges it after
-/// the grace periods.
+/// A child process sends the request, because the sender is blocked until the RCU grace periods have passed. This
+/// process waits only for the echo, which the kernel (since Linux 6.2) sends when it unlists the link.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(answer) = delete_in_child(socket, index)? {
         return Ok(answer);
@@ -24,7 +24,7 @@ pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result
     Ok(socket.exchange(&batch, |_| {})?.pop().unwrap_or(Ok(())))
 }
 
-/// `None` if no child has sent the message.
+/// Lets a child process send the deletion, and returns the kernel's reply. `None` if no child could send the request.
 fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result<(), Refusal>>> {
     let mut batch = socket.batch_for_other_process();
     let sequence = message::delete(&mut batch, index);

@@ -20,7 +20,7 @@ const IFLA_TUN_MULTI_QUEUE: u16 = 7;
 /// `IFF_TAP`.
 const TYPE_TAP: [u8; 1] = [2];
 
-/// Writes the settings of a new link. The peer of a veth is not one of them.
+/// Writes the kind-specific settings of a new link. The caller writes the peer of a veth.
 pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
     match kind {
         // Kernels without VLAN filtering refuse the attribute, also with the value 0.
@@ -43,7 +43,7 @@ pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
         }
         LinkKind::Vlan { id } => data.attribute(IFLA_VLAN_ID, &id.to_ne_bytes()),
         LinkKind::Vrf { table } => data.u32(IFLA_VRF_TABLE, *table),
-        // A tap is not created by a message.
+        // These kinds have no settings to send. A tap is created by ioctl, not by netlink.
         LinkKind::Tap(_)
         | LinkKind::Moved { .. }
         | LinkKind::Bridge { .. }

@@ -21,18 +21,19 @@ pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Resul
     Ok(link)
 }
 
-/// The links of a network namespace: all of them if `master` is 0, else the ports of the bridge with this index.
+/// Returns the links of a network namespace: all of them if `master` is 0, else the ports of the bridge with this
+/// index.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError> {
     if let (Netns::Host, Some(cache)) = (netns, &mut *cache::current()) {
         return Ok(cache.host_links(sockets)?.filter(|link| is_port_of(link, master)).cloned().collect());
     }
 
-    // Old kernels ignore the filter.
+    // Filter again here: old kernels ignore `IFLA_MASTER` in a dump request.
     let parse = |message: &Message<'_>| parse(message).filter(|link| is_port_of(link, master));
     sockets.dump(netns, "list links", |batch| request_ports(batch, master), parse)
 }
 
-/// The links of the host that are selected.
+/// Returns the host's links for which `is_selected` is true.
 pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
     if let Some(cache) = &mut *cache::current() {
         return Ok(cache.host_links(sockets)?.filter(|link| is_selected(link)).cloned().collect());
@@ -49,10 +50,9 @@ fn is_port_of(link: &Link, master: u32) -> bool {
     master == 0 || link.master == master
 }
 
-/// Whether the host has a link of a group, among the ports of the bridge `master`, or among all links if it is 0.
+/// Whether the host has a link of a group, among the ports of the bridge `master`, or among all links if `master` is 0.
 ///
-/// Stops to read the list at the first such link. The remaining messages are dropped with the socket, so it is not
-/// shared.
+/// Stops reading the dump at the first match. It uses a separate socket, so that closing it discards the rest.
 pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Result<bool, KernelError> {
     if let Some(cache) = &mut *cache::current() {
         return Ok(cache.host_links(sockets)?.any(|link| link.group == group && is_port_of(link, master)));
@@ -80,8 +80,8 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     }
 }
 
-/// Whether the host lists only links of `kind` if it is asked for this kind. The kernel ignores a filter for a kind
-/// that it does not know, and then lists all links.
+/// Whether a dump filtered by `kind` has only links of that kind, which shows that the kernel knows the kind. The
+/// kernel ignores a filter for an unknown kind, and lists all links.
 pub(crate) fn exist_only_of_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);

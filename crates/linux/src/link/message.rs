@@ -35,7 +35,7 @@ const IFLA_INET6_CONF: u16 = 2;
 /// Position of `disable_ipv6` in the array `IFLA_INET6_CONF` (`linux/ipv6.h`).
 const DEVCONF_DISABLE_IPV6: usize = 26;
 
-/// Omits the packet counters, which are the largest part of an answer.
+/// Omits the packet counters, which are the largest part of a reply.
 const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
 
 /// `struct ifinfomsg`. `change` is the mask of the `IFF_*` flags that the message sets.
@@ -48,7 +48,7 @@ pub(super) fn header(family: u8, index: u32, flags: u32, change: u32) -> [u8; HE
     bytes
 }
 
-/// What the message that creates a link refers to, in addition to its description.
+/// The link index and the file descriptor that a request for a new link needs in addition to its [`LinkSpec`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct References {
     /// Index of the parent or bridge ([`LinkSpec::attached_to`]), 0 for none.
@@ -59,8 +59,8 @@ pub(super) struct References {
 
 /// Creates a link under `name`. The kernel refuses it with `EEXIST` if the name is taken.
 ///
-/// The answer is the new link (`NLM_F_ECHO`), so it need not be looked up. The kernel sends no such answer if the link
-/// is created in another network namespace.
+/// The kernel echoes the new link (`NLM_F_ECHO`), which saves a lookup. There is no echo if the link is created in
+/// another network namespace.
 pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references: References) {
     let link_flags = if spec.up { IFF_UP } else { 0 } | if spec.promisc { IFF_PROMISC } else { 0 };
     let link_flags = link_flags.cast_unsigned();
@@ -84,7 +84,7 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     });
 }
 
-/// Sets everything of a new link that was not created by a message.
+/// Sets the MAC address, MTU, master and group of a link that was not created by netlink (a tap).
 pub(super) fn configure(batch: &mut Batch, index: u32, spec: &LinkSpec, references: References) {
     batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
     address_and_mtu(batch, spec.mac, spec.mtu);
@@ -107,7 +107,7 @@ fn address_and_mtu(batch: &mut Batch, mac: Option<Mac>, mtu: Option<u32>) {
     }
 }
 
-/// Gives a veth one queue in each direction. By default the kernel (since 5.15) allocates one for each processor, but a
+/// Gives a veth one queue in each direction. By default the kernel (since 5.15) allocates a queue for each CPU, but a
 /// veth uses only one until `ethtool -L` sets more, for XDP.
 fn one_queue(batch: &mut Batch) {
     batch.u32(IFLA_NUM_TX_QUEUES, 1);
@@ -124,7 +124,7 @@ fn veth_peer(batch: &mut Batch, peer: &Peer, mtu: Option<u32>, sandbox: Option<R
     }
 }
 
-/// Changes the local address of the VXLAN device `index`. Its connections go on.
+/// Changes the local address of the VXLAN device `index`, without interrupting connections.
 pub fn set_tunnel_address(batch: &mut Batch, index: u32, address: IpAddr) {
     batch.message(RTM_NEWLINK, flags::ACK, &header(0, index, 0, 0));
     batch.nest(IFLA_LINKINFO, |info| {
@@ -133,7 +133,8 @@ pub fn set_tunnel_address(batch: &mut Batch, index: u32, address: IpAddr) {
     });
 }
 
-/// Lets the frames that the bridge `index` forwards pass the firewall rules of IPv4 and IPv6.
+/// Enables `nf_call_iptables` and `nf_call_ip6tables` on the bridge `index`, so that the IP firewall sees bridged
+/// frames.
 pub(crate) fn set_nf_call_iptables(batch: &mut Batch, index: u32) {
     batch.message(RTM_NEWLINK, flags::ACK, &header(0, index, 0, 0));
     batch.nest(IFLA_LINKINFO, |info| {
@@ -154,7 +155,7 @@ pub(super) fn move_to(batch: &mut Batch, index: u32, netns: RawFd, name: &str) {
     batch.u32(IFLA_NET_NS_FD, netns.cast_unsigned());
 }
 
-/// Requests one link. The answer is the link or an error.
+/// Requests one link. The reply is the link or an error.
 pub(super) fn request_one(batch: &mut Batch, name: &LinkName) {
     let index = if let LinkName::Index(index) = name { *index } else { 0 };
     batch.message(RTM_GETLINK, 0, &header(0, index, 0, 0));
@@ -236,7 +237,7 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<Link> {
     Some(link)
 }
 
-/// Whether `disable_ipv6` is set, from `IFLA_AF_SPEC`. It has no part for IPv6 if the link cannot have IPv6.
+/// Reads `disable_ipv6` from `IFLA_AF_SPEC`. Returns `false` if the link does not support IPv6 at all.
 fn ipv6_is_disabled(families: &[u8]) -> bool {
     let conf =
         Attributes::inside(families).find(AF_INET6.into()).and_then(|v6| Attributes::inside(v6).find(IFLA_INET6_CONF));

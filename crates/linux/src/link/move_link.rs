@@ -12,11 +12,11 @@ use super::message;
 use crate::netns_id;
 use crate::sockets::{Sockets, refused};
 
-/// Moves the link with this index from a network namespace into the other one, under the name `name`.
+/// Moves the link `index` from the host into the sandbox or back, and renames it to `name`.
 pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &str) -> Result<(), KernelError> {
     let to = if from == Netns::Host { Netns::Sandbox } else { Netns::Host };
     let what = format!("move link {index} {from} to {name} {to}");
-    // The kernel moves the link first, and then notices that the name is taken.
+    // Check the name first: the kernel would move the link, and only then fail to rename it.
     if get(sockets, to, &LinkName::Name(name.to_owned()))?.is_some() {
         return Err(KernelError::new(what, Errno::EEXIST as i32, ""));
     }
@@ -25,7 +25,7 @@ pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &s
     let host = sockets.open_host_netns()?;
     let target = if to == Netns::Host { host.as_raw_fd() } else { sandbox };
     if to == Netns::Sandbox {
-        // `cnm prune` finds the links of the sandbox by this id. Ignore the answer: the sandbox may have one.
+        // `cnm prune` finds the sandbox's links by its netns ID. Ignore a refusal: the sandbox then already has an ID.
         let _ = sockets.send(Netns::Host, &what, |batch| netns_id::assign(batch, sandbox))?;
     }
     let moved = sockets.send(from, &what, |batch: &mut Batch| message::move_to(batch, index, target, name))?;

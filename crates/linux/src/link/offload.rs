@@ -1,4 +1,5 @@
-//! Gives a new veth pair and its bridge the sizes for segmentation and receive offload (GSO, GRO) of the host's uplink.
+//! Copies the GSO and GRO sizes (segmentation and receive offload) of the host's uplink to a new veth pair and its
+//! bridge.
 //!
 //! If a packet is larger than the GSO size of a link on its way, the kernel cuts it to the MTU, which costs three
 //! quarters of the throughput. That happens in one direction or the other unless all links have the same sizes.
@@ -14,27 +15,28 @@ use crate::sockets::Sockets;
 
 /// `IFLA_GSO_MAX_SIZE`, `IFLA_GRO_MAX_SIZE`, and the same for IPv4 (since Linux 6.3).
 const ATTRIBUTES: [u16; 4] = [41, 58, 63, 64];
-/// What a new link has. Larger sizes are called BIG TCP.
+/// The GSO and GRO size of a new link, in bytes. Larger sizes are known as BIG TCP.
 const DEFAULT: u32 = 65536;
 
 /// The values of [`ATTRIBUTES`].
 type Sizes = [u32; 4];
 
-/// Changes the sizes of a veth pair whose other end is in the sandbox. `bridge` is the index of its bridge, or 0.
+/// Gives a veth pair between the host and the sandbox the uplink's GSO and GRO sizes. `bridge` is the index of its
+/// bridge, or 0.
 pub(super) fn follow_uplink(sockets: &mut Sockets, veth: &CreatedLink, bridge: u32) -> Result<(), KernelError> {
     let uplink = route::uplink(sockets)?;
     let mut sizes = read(sockets, uplink.unwrap_or(0))?.map_or([DEFAULT; 4], |(sizes, _)| sizes);
 
     if let Some((of_bridge, group)) = read(sockets, bridge)? {
         if sizes.iter().any(|size| *size > DEFAULT) && has_vxlan_port(sockets, bridge)? {
-            // A tunnel carries no larger packets.
+            // Cap the GSO and GRO sizes at the default: the VXLAN port cannot carry larger packets.
             sizes = sizes.map(|size| size.min(DEFAULT));
         }
         if !is_shared_group(group) {
-            // The bridge of another program stays as it is.
+            // Do not change another program's bridge. Cap the veth's sizes at the bridge's instead.
             sizes = std::array::from_fn(|index| sizes[index].min(of_bridge[index]));
         } else if sizes != of_bridge && !write(sockets, Netns::Host, bridge, sizes)? {
-            // One of its ports cannot send such packets.
+            // The bridge has refused the sizes because a port does not support them. Leave the veth at the default.
             return Ok(());
         }
     }
@@ -45,7 +47,7 @@ pub(super) fn follow_uplink(sockets: &mut Sockets, veth: &CreatedLink, bridge: u
     Ok(())
 }
 
-/// The sizes and the group of a link of the host. `None` for the index 0.
+/// Returns the GSO and GRO sizes and the link group of a link of the host. `None` for the index 0.
 fn read(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, KernelError> {
     if index == 0 {
         return Ok(None);
@@ -58,7 +60,7 @@ fn read(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, Kerne
     sockets.get(Netns::Host, &what, &[Errno::ENODEV], |batch| request_one(batch, &LinkName::Index(index)), parse)
 }
 
-/// Returns whether the kernel has accepted the sizes.
+/// Sets the GSO and GRO sizes of a link. Returns whether the kernel has accepted them.
 fn write(sockets: &mut Sockets, netns: Netns, index: u32, sizes: Sizes) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));

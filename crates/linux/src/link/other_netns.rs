@@ -51,14 +51,14 @@ pub(crate) fn find_in_other_netns(
     Ok(if unreadable { SearchResult::Unknown } else { SearchResult::NotFound })
 }
 
-/// The id that the host's network namespace has for itself, if it has one.
+/// Returns the id that the host's network namespace has for itself, if it has one.
 fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     let host = sockets.open_host_netns()?;
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
 }
 
-/// The links in the network namespace with this id. `kind` is a filter for the kernel. Updates the result of
-/// [`get_host_id`].
+/// Returns the links in the namespace `netns_id`, with `parent_netns` as the host sees it. `kind` is a filter for the
+/// kernel. Sets `host_id` if the dump has caused the kernel to assign an ID to the host's namespace.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,
@@ -82,10 +82,10 @@ fn list(
     Ok(links.into_iter().map(seen_from_host).collect())
 }
 
-/// The links in the network namespace with this id, as the kernel reports them.
+/// Returns the links in the network namespace with this id, as the kernel reports them.
 fn dump(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<Link>, KernelError> {
     let request = |batch: &mut Batch| {
-        // Without `IFLA_EXT_MASK`: with it, the kernel first measures every link of the host.
+        // Omit `IFLA_EXT_MASK`: it makes the kernel first compute the message size of every host link, which is slow.
         batch.list(RTM_GETLINK, &header(0, 0, 0, 0));
         batch.u32(IFLA_TARGET_NETNSID, netns_id.cast_unsigned());
         if let Some(kind) = kind {

@@ -1,4 +1,4 @@
-//! Creates taps, by `/dev/net/tun` (`linux/if_tun.h`). The kernel does not create them by a message.
+//! Creates tap devices through `/dev/net/tun` (`linux/if_tun.h`). They cannot be created by netlink.
 
 use std::ffi::{c_int, c_short, c_ulong};
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ struct InterfaceRequest {
     rest: [u8; 22],
 }
 
-/// A new tap. It is deleted when this is dropped, unless [`OpenTap::keep`] was called.
+/// A new tap. The kernel deletes it when this value is dropped, unless [`OpenTap::keep`] was called.
 pub(super) struct OpenTap(Option<File>);
 
 impl OpenTap {
@@ -55,21 +55,21 @@ impl OpenTap {
         Ok(Self(Some(file)))
     }
 
-    /// Lets the tap exist until it is deleted.
+    /// Makes the tap persistent, so that it outlives its file descriptor.
     pub(super) fn keep(self) -> io::Result<()> {
         self.0.map_or(Ok(()), |file| set(&file, libc::TUNSETPERSIST, 1))
     }
 }
 
-/// Changes a setting whose value is a number.
+/// Calls a tun ioctl that takes an integer.
 fn set(file: &File, operation: libc::Ioctl, value: c_ulong) -> io::Result<()> {
-    // SAFETY: these operations take a number and touch no memory of ours; the descriptor is open.
+    // SAFETY: these operations take a number and touch no memory of this process; the descriptor is open.
     let result: c_int = unsafe { libc::ioctl(file.as_raw_fd(), operation, value) };
     Errno::result(result).map(drop).map_err(io::Error::from)
 }
 
-/// Creates a tap with a SELinux context. It has that of the process that creates it, and a process gets another context
-/// when it executes a program. So `ip` creates it, as in the reference plugin.
+/// Creates a tap with an SELinux context by running `ip tuntap`, like the reference plugin. A tap inherits the context
+/// of the process that creates it, and a process changes its context by executing a program.
 fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     let [owner, group] = [tap.owner, tap.group].map(|id| id.map(|id| id.to_string()));
     let mut arguments = vec!["tuntap", "add", "mode", "tap", "name", name];
@@ -79,14 +79,14 @@ fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     fs::write(EXEC_CONTEXT, context)
         .map_err(|error| io::Error::other(format!("selinuxContext {context:?} cannot be used: {error}")))?;
     let output = process::run(&Call { arguments: &arguments, ..Call::new(Path::new("ip")) });
-    // An empty line resets it. Otherwise the IPAM plugin would run in this context, too.
+    // An empty line resets the context. Otherwise the IPAM plugin would run in this context, too.
     fs::write(EXEC_CONTEXT, "\n")?;
     let output = output.map_err(|error| io::Error::new(error.kind(), format!("cannot execute ip: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    // The kernel's answer if the name is taken.
+    // The kernel returns EBUSY if the name is taken.
     if text.contains("busy") {
         return Err(Errno::EEXIST.into());
     }

@@ -17,10 +17,12 @@ const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_GROUP6: u16 = 16;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 
-/// The first source port of VXLAN packets, and the one behind the last. A hash of the inner connection selects one.
+/// The range of UDP source ports of VXLAN packets; the end is exclusive. A hash of the inner connection selects the
+/// port.
 ///
-/// Connection tracking has an entry for each port and host. With the kernel's 28,000 ports, each connection of a
-/// container would create two on each host. These are enough to spread the packets over receive queues and paths.
+/// Conntrack has an entry for each source port and host. With the kernel's default of 28,000 ports, each container
+/// connection would add two entries on each host. 128 ports are enough to balance packets over receive queues and
+/// paths.
 const SOURCE_PORTS: [u16; 2] = [49152, 49152 + 128];
 
 /// Writes the settings of a new VXLAN device.
@@ -55,8 +57,8 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
     }
 }
 
-/// Whether a VXLAN device receives packets in another way than those of cnm (`VXLAN_F_RCV_FLAGS`), so that the kernel
-/// does not let them share a socket.
+/// Whether a VXLAN device has other receive flags (`VXLAN_F_RCV_FLAGS`) than cnm's devices. The kernel then does not
+/// let them share a UDP port.
 pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
     /// `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`, `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA`, `IFLA_VXLAN_VNIFILTER`.
     const SWITCHES: [u16; 4] = [20, 22, 25, 30];

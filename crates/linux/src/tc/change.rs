@@ -1,5 +1,5 @@
-//! Encodes changes of queueing disciplines, classes and filters. Settings without a comment are those of the reference
-//! plugins.
+//! Encodes changes of queueing disciplines, classes and filters. Settings without a comment have the same values as in
+//! the reference plugins.
 
 use ipnet::IpNet;
 use model::{HtbClass, PacketAddress, QdiscChange, SubnetFilter, TokenBucket, UNLIMITED_RATE};
@@ -13,12 +13,12 @@ use super::message::{
 };
 
 const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
-/// With another link layer the kernel needs a table of transmission times.
+/// The link layer of a rate. If it were not set, the kernel would need a table of transmission times.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
-/// Smallest and largest `quantum`: the bytes that a class may send at a time. It is a tenth of the rate. If it is not
-/// set, the kernel uses the same values, but writes a warning to its log.
+/// Smallest and largest `quantum`: the bytes that a class may send at a time. cnm uses a tenth of the rate within these
+/// bounds. Without a quantum, the kernel uses the same values, but writes a warning to its log.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
 /// Adds the message for a change of the link with this index.
@@ -44,13 +44,14 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
     }
 }
 
-/// Deletes a queueing discipline. The kernel refuses that if the link has one with another handle or kind.
+/// Deletes a queueing discipline. The kernel refuses that if the link has a qdisc with another handle or kind.
 fn delete_qdisc(batch: &mut Batch, link: u32, handle: u32, parent: u32, kind: &str) {
     batch.message(RTM_DELQDISC, flags::ACK, &header(link, handle, parent, 0));
     batch.text(TCA_KIND, kind);
 }
 
-/// `struct tc_ratespec`. It has the largest value if the rate has more than 32 bits; then [`rate64`] adds the rate.
+/// Encodes `struct tc_ratespec`. A rate that exceeds 32 bits is stored as `u32::MAX`, and [`rate64`] adds the real
+/// rate.
 fn ratespec(rate: u64) -> [u32; 3] {
     [u32::from_ne_bytes([0, TC_LINKLAYER_ETHERNET, 0, 0]), 0, u32::try_from(rate).unwrap_or(u32::MAX)]
 }
@@ -62,7 +63,7 @@ fn rate64(batch: &mut Batch, kind: u16, rate: u64) {
     }
 }
 
-/// The bytes of a structure with these 32-bit fields.
+/// Encodes a C structure that consists of 32-bit fields.
 fn structure(fields: &[u32]) -> Vec<u8> {
     fields.iter().flat_map(|field| field.to_ne_bytes()).collect()
 }
@@ -111,7 +112,7 @@ fn filter_info(priority: u16, protocol: u16) -> u32 {
     u32::from(priority) << 16 | u32::from(protocol.to_be())
 }
 
-/// `struct tc_u32_sel` with keys: (mask, value, offset in the IP header).
+/// Encodes `struct tc_u32_sel` with its keys.
 fn keys(list: &[(u32, u32, i32)]) -> Vec<u8> {
     let mut bytes = vec![0; U32_SELECTOR];
     bytes[0] = TC_U32_TERMINAL;
@@ -125,7 +126,7 @@ fn keys(list: &[(u32, u32, i32)]) -> Vec<u8> {
     bytes
 }
 
-/// The offset of the source or destination address in the IP header.
+/// Returns the offset of the source or destination address in the IP header.
 const fn address_offset(v4: bool, side: PacketAddress) -> i32 {
     match (v4, side) {
         (true, PacketAddress::Source) => 12,

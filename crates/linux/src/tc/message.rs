@@ -14,7 +14,7 @@ pub(super) const HEADER: usize = 20;
 
 pub(super) const TC_H_ROOT: u32 = 0xffff_ffff;
 pub(super) const TC_H_INGRESS: u32 = 0xffff_fff1;
-/// Handle of the root queueing disciplines that we create, `1:`.
+/// Handle of the root queueing disciplines that cnm creates, `1:`.
 pub(super) const ROOT_HANDLE: u32 = 0x0001_0000;
 /// Handle of an ingress queueing discipline, `ffff:`.
 pub(super) const INGRESS_HANDLE: u32 = 0xffff_0000;
@@ -55,24 +55,25 @@ pub(super) fn header(link: u32, handle: u32, parent: u32, info: u32) -> [u8; HEA
 
 /// Requests the queueing discipline at `parent` of a link.
 ///
-/// The kernel sends it only with `NLM_F_ECHO`. For the default queueing discipline it sends just an acknowledgement.
+/// The kernel replies with the qdisc only with `NLM_F_ECHO`. For the default queueing discipline it sends just an
+/// acknowledgement.
 pub(super) fn request_qdisc(batch: &mut Batch, link: u32, parent: u32) {
     batch.message(RTM_GETQDISC, flags::ECHO | flags::ACK, &header(link, 0, parent, 0));
 }
 
-/// Requests a queueing discipline of a `kind` that needs options, without options.
+/// Probes for a qdisc kind, by asking the kernel to create such a qdisc on `lo` without its required options.
 ///
 /// The kernel refuses it with `EINVAL` if it has this kind, and with `ENOENT` if not. With these flags it checks the
-/// kind first, also if the loopback device has a queueing discipline. That one is not replaced, because the new one
-/// cannot be created.
+/// kind first, also if the loopback device has a queueing discipline. That qdisc is never replaced, because the request
+/// always fails.
 pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
     let create = flags::ACK | flags::CREATE | flags::REPLACE | flags::EXCL;
     batch.message(RTM_NEWQDISC, create, &header(LOOPBACK, 0, TC_H_ROOT, 0));
     batch.text(TCA_KIND, kind);
 }
 
-/// Requests an action of a `kind` that needs options, without options. The kernel refuses it with `EINVAL` if it has
-/// this kind, and with `ENOENT` if not.
+/// Probes for a tc action, by asking the kernel to create it without its required options. The kernel refuses it with
+/// `EINVAL` if it has this kind, and with `ENOENT` if not.
 pub(crate) fn request_action_without_options(batch: &mut Batch, kind: &str) {
     batch.message(RTM_NEWACTION, flags::ACK | flags::CREATE | flags::EXCL, &[0; ACTION_HEADER]);
     batch.nest(TCA_ACT_TAB, |list| list.nest(1, |action| action.text(TCA_ACT_KIND, kind)));

@@ -33,23 +33,23 @@ pub(super) enum Filter {
     Other,
 }
 
-/// The 32-bit field at an offset of a structure.
+/// Returns the 32-bit field at an offset of a structure.
 fn field(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..).map_or(0, read_u32)
 }
 
-/// The minor number in the handle of a class.
+/// Returns the minor number in the handle of a class.
 const fn minor(handle: u32) -> u16 {
     (handle & 0xffff) as u16
 }
 
-/// The rate of a `struct tc_ratespec`. A rate of more than 32 bits is in the attribute `rate64` instead.
+/// Returns the rate of a `struct tc_ratespec`. A rate of more than 32 bits is in the attribute `rate64` instead.
 fn rate(options: Attributes<'_>, parameters: &[u8], rate64: u16) -> u64 {
     let rate64 = options.find(rate64).and_then(|value| value.try_into().ok()).map(u64::from_ne_bytes);
     rate64.unwrap_or_else(|| field(parameters, 8).into())
 }
 
-/// The kind and the options of a queueing discipline, class or filter. `None` if the message has another type.
+/// Returns the kind and the options of a queueing discipline, class or filter. `None` if the message has another type.
 fn kind_and_options<'a>(message: &Message<'a>, message_type: u16) -> Option<(String, Attributes<'a>)> {
     let (_, attributes) = message.parts(message_type, HEADER)?;
     let options = attributes.find(TCA_OPTIONS).unwrap_or_default();
@@ -80,8 +80,8 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
 /// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
-    // The kernel also lists priorities, which have no handle, and hash tables of u32. The last 12 bits of a table's
-    // handle are 0.
+    // Skip entries that are not filters: priorities, which have no handle, and u32 hash tables, whose handle ends in 12
+    // zero bits.
     if field(message.payload, 8).trailing_zeros() >= 12 {
         return None;
     }
@@ -101,12 +101,12 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     }))
 }
 
-/// Parses a `struct tc_u32_key`: (mask, value, offset).
+/// Parses a `struct tc_u32_key`.
 fn key(bytes: &[u8]) -> (u32, u32, u32) {
     (u32::from_be(field(bytes, 0)), u32::from_be(field(bytes, 4)), field(bytes, 8))
 }
 
-/// The index of the link to which the first action redirects packets.
+/// Returns the index of the link to which the first action redirects packets.
 fn redirect(actions: &[u8]) -> Option<u32> {
     let action = Attributes::inside(Attributes::inside(actions).find(1)?);
     let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
@@ -114,8 +114,8 @@ fn redirect(actions: &[u8]) -> Option<u32> {
     (mirred && field(parameters, 20) == TCA_EGRESS_REDIR).then(|| field(parameters, 24))
 }
 
-/// The subnet that the keys of a u32 filter match, and whether it is compared with the source or the destination of
-/// packets.
+/// Returns the subnet that the keys of a u32 filter match, and whether it is compared with the source or the
+/// destination of packets.
 fn subnet(protocol: u16, keys: &[(u32, u32, u32)]) -> Option<(IpNet, PacketAddress)> {
     let first = keys.first()?.2;
     let (matched, begin, words) = match (protocol, first) {

@@ -9,7 +9,7 @@ use super::message::{INGRESS_HANDLE, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, heade
 use super::parse::{Filter, Qdisc, parse_class, parse_filter, parse_qdisc};
 use crate::sockets::Sockets;
 
-/// The queueing disciplines of a link of the host, with their classes and filters.
+/// Returns the queueing disciplines of a link of the host, with their classes and filters.
 pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelError> {
     let root = match get_qdisc(sockets, link, TC_H_ROOT)? {
         // The kernel's default queueing discipline has no handle.
