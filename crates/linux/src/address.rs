@@ -64,7 +64,9 @@ pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, 
 /// itself.
 fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
     let (header, attributes) = message.parts(RTM_NEWADDR, HEADER)?;
-    let (prefix_length, scope, link) = (header[1], header[3], read_u32(&header[4..]));
+    let prefix_length = header[1];
+    let scope = header[3];
+    let link = read_u32(&header[4..]);
     let ip = parse_ip(attributes.find(IFA_LOCAL).or_else(|| attributes.find(IFA_ADDRESS))?)?;
     if ip.is_ipv6() && scope == RT_SCOPE_LINK {
         return None;

@@ -38,7 +38,7 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
 
     let trace = Trace::start();
-    let answers = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
+    let replies = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
         indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
     } else {
         let mut batch = socket.batch();
@@ -49,17 +49,17 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
         }
         socket.exchange(&batch, |_| {})
     };
-    let answers = match answers {
-        Ok(answers) => answers,
+    let replies = match replies {
+        Ok(replies) => replies,
         Err(error) => return vec![Err(KernelError::io(format!("send changes {netns}"), &error)); changes.len()],
     };
     trace.print(changes.iter().map(|change| format!("{change} {netns}")));
 
     // Changes whose link is missing were not sent, and have no reply.
-    let mut answers = answers.into_iter();
+    let mut replies = replies.into_iter();
     let results = changes.iter().zip(indexes).map(|(change, index)| {
         index?;
-        answers.next().unwrap_or(Ok(())).map_err(|refusal| error_of(change, netns, refusal))
+        replies.next().unwrap_or(Ok(())).map_err(|refusal| error_of(change, netns, refusal))
     });
     results.collect()
 }

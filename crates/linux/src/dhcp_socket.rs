@@ -14,6 +14,9 @@ use crate::Linux;
 /// `ETH_P_IP` in network byte order.
 const IPV4: u16 = (libc::ETH_P_IP as u16).to_be();
 const ADDRESS_LENGTH: socklen_t = size_of::<sockaddr_ll>() as socklen_t;
+/// Offset of the protocol number in the IPv4 header.
+const IP_PROTOCOL_OFFSET: u32 = 9;
+const DHCP_CLIENT_PORT: u32 = 68;
 
 /// A classic BPF program that accepts IPv4 packets for UDP port 68. Its offsets begin at the IP header.
 const FILTER: [sock_filter; 9] = {
@@ -21,12 +24,12 @@ const FILTER: [sock_filter; 9] = {
     [
         instruction(BPF_LD | BPF_H | BPF_ABS, (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL).cast_unsigned(), 0),
         instruction(BPF_JMP | BPF_JEQ, libc::ETH_P_IP.cast_unsigned(), 6),
-        instruction(BPF_LD | BPF_B | BPF_ABS, 9, 0),
+        instruction(BPF_LD | BPF_B | BPF_ABS, IP_PROTOCOL_OFFSET, 0),
         instruction(BPF_JMP | BPF_JEQ, libc::IPPROTO_UDP.cast_unsigned(), 4),
         // Load the IP header's length, then the destination port at offset 2 of the UDP header.
         instruction(BPF_LDX | BPF_B | BPF_MSH, 0, 0),
         instruction(BPF_LD | BPF_H | BPF_IND, 2, 0),
-        instruction(BPF_JMP | BPF_JEQ, 68, 1),
+        instruction(BPF_JMP | BPF_JEQ, DHCP_CLIENT_PORT, 1),
         instruction(BPF_RET, u32::MAX, 0),
         instruction(BPF_RET, 0, 0),
     ]
@@ -66,7 +69,8 @@ impl DhcpSocket {
 
         let mut filter = FILTER;
         let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-        let (value, length) = ((&raw const program).cast(), size_of::<sock_fprog>() as socklen_t);
+        let value = (&raw const program).cast();
+        let length = size_of::<sock_fprog>() as socklen_t;
         // SAFETY: the pointers and lengths describe `program` and `filter`, which outlive the call.
         Errno::result(unsafe {
             libc::setsockopt(descriptor, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
@@ -99,7 +103,8 @@ impl DhcpSocket {
     /// When the kernel does not send it, for example because the link was deleted.
     pub fn send(&self, packet: &[u8], to: Mac) -> io::Result<()> {
         let address = self.address(to);
-        let (data, length) = (packet.as_ptr().cast(), packet.len());
+        let data = packet.as_ptr().cast();
+        let length = packet.len();
         // SAFETY: the pointers and lengths describe `packet` and `address`, which outlive the call.
         let sent = unsafe {
             libc::sendto(self.socket.as_raw_fd(), data, length, 0, (&raw const address).cast(), ADDRESS_LENGTH)
@@ -124,7 +129,8 @@ impl DhcpSocket {
             }
             let mut sender = self.address(Mac([0; 6]));
             let mut sender_length = ADDRESS_LENGTH;
-            let (data, length) = (buffer.as_mut_ptr().cast(), buffer.len());
+            let data = buffer.as_mut_ptr().cast();
+            let length = buffer.len();
             // SAFETY: the pointers and lengths describe `buffer` and `sender`, which outlive the call.
             let received = unsafe {
                 let sender = (&raw mut sender).cast();

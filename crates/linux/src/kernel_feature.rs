@@ -21,7 +21,7 @@ use crate::{link, tc};
 
 /// The sysctl with the path of the program that the kernel runs to load a module; empty if automatic loading is off.
 const MODPROBE_SYSCTL: &str = "/proc/sys/kernel/modprobe";
-const MODPROBE_TIME_LIMIT: Duration = Duration::from_secs(10);
+const MODPROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the kernel has an optional feature, or would load its module.
 pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Result<bool, KernelError> {
@@ -70,7 +70,7 @@ fn modprobe_would_load(module: &str) -> bool {
     let mut call = Call::new(modprobe);
     let arguments = ["--dry-run", "--quiet", "--", module];
     call.arguments = &arguments;
-    call.limits = Limits { time: Some(MODPROBE_TIME_LIMIT), ..Limits::default() };
+    call.limits = Limits { time: Some(MODPROBE_TIMEOUT), ..Limits::default() };
     modprobe.is_absolute() && process::run(&call).is_ok_and(|output| output.status.success())
 }
 

@@ -16,6 +16,14 @@ use crate::link::parse_link;
 use crate::rtnetlink::AF_BRIDGE;
 use crate::rule;
 
+/// Offset of the link index in `struct ifinfomsg` and in `struct ifaddrmsg`.
+const IFI_INDEX: usize = 4;
+/// Offset of `ifi_flags` in `struct ifinfomsg`.
+const IFI_FLAGS: usize = 8;
+/// Offset of `ifi_change` in `struct ifinfomsg`.
+const IFI_CHANGE: usize = 12;
+/// Offset of `ifa_scope` in `struct ifaddrmsg`.
+const IFA_SCOPE: usize = 3;
 /// Length of `struct rtmsg`.
 const ROUTE_HEADER: usize = 12;
 /// Length of `struct netconfmsg`, with padding.
@@ -91,23 +99,24 @@ impl AsFd for HostMonitor {
 }
 
 fn parse(message: &Message<'_>) -> Option<HostChange> {
-    // `struct ifinfomsg` and `struct ifaddrmsg` have the index at the same offset.
     let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
     let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
     match message.kind {
-        RTM_DELLINK if message.payload.first() == Some(&AF_BRIDGE) => number_at(4).map(HostChange::LinkDegraded),
+        RTM_DELLINK if message.payload.first() == Some(&AF_BRIDGE) => {
+            number_at(IFI_INDEX).map(HostChange::LinkDegraded)
+        }
         RTM_DELLINK => {
             parse_link(&Message { kind: RTM_NEWLINK, ..*message }).map(Box::new).map(HostChange::LinkDeleted)
         }
         // `ifi_change` has the flags that have changed, `ifi_flags` their values.
-        RTM_NEWLINK if !has_up_flag(12) => None,
-        RTM_NEWLINK if has_up_flag(8) => Some(HostChange::LinkImproved),
+        RTM_NEWLINK if !has_up_flag(IFI_CHANGE) => None,
+        RTM_NEWLINK if has_up_flag(IFI_FLAGS) => Some(HostChange::LinkImproved),
         // A new link is reported with all bits of `ifi_change` set. It has not gone down.
-        RTM_NEWLINK if number_at(12) == Some(u32::MAX) => None,
-        RTM_NEWLINK => number_at(4).map(HostChange::LinkDegraded),
-        RTM_NEWADDR | RTM_DELADDR if message.payload.get(3) == Some(&RT_SCOPE_LINK) => None,
+        RTM_NEWLINK if number_at(IFI_CHANGE) == Some(u32::MAX) => None,
+        RTM_NEWLINK => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
+        RTM_NEWADDR | RTM_DELADDR if message.payload.get(IFA_SCOPE) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
-        RTM_DELADDR => number_at(4).map(HostChange::LinkDegraded),
+        RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
         // The route of an address's subnet. `struct rtmsg` has the table and the protocol at these offsets.
         RTM_DELROUTE if matches!(message.payload.get(4..6), Some(&[table, RTPROT_KERNEL]) if table != RT_TABLE_LOCAL) => {
             message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)

@@ -97,7 +97,8 @@ pub fn is_namespace(path: &Path) -> bool {
 
 /// Waits until another program has mounted a namespace at `path`. Returns `false` after the timeout.
 pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
-    let (mounts, start) = (File::open("/proc/self/mountinfo")?, Instant::now());
+    let mounts = File::open("/proc/self/mountinfo")?;
+    let start = Instant::now();
     while !is_namespace(path) {
         let left = PollTimeout::try_from(timeout.saturating_sub(start.elapsed())).unwrap_or(PollTimeout::MAX);
         // The kernel reports each change of the mounts once, as an exceptional condition.

@@ -139,7 +139,9 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
     };
     batch.message(kind, flags::ACK | flags, &header(family, index, state, table | learnt));
     batch.attribute(NDA_LLADDR, &mac.0);
-    ip.into_iter().for_each(|ip| batch.ip(NDA_DST, ip));
+    if let Some(ip) = ip {
+        batch.ip(NDA_DST, ip);
+    }
 }
 
 /// Parses an entry that the kernel lists.
@@ -162,7 +164,8 @@ fn mac(attributes: Attributes<'_>) -> Option<Mac> {
 
 fn entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEntry> {
     let ip = attributes.find(NDA_DST).and_then(parse_ip);
-    let (state, flags) = (read_u16(&header[8..]), header[10]);
+    let state = read_u16(&header[8..]);
+    let flags = header[10];
     let entry = match (header[0] == AF_BRIDGE, ip) {
         (true, Some(vtep)) => Entry::Tunnel { mac, vtep },
         (true, None) if flags & NTF_SELF == 0 => Entry::Port { mac },
@@ -177,7 +180,7 @@ pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
     let mut all = Vec::new();
     for family in [AF_BRIDGE, 0] {
         let request = |batch: &mut Batch| batch.list(RTM_GETNEIGH, &header(family, 0, 0, 0));
-        all.append(&mut socket.dump(request, |found, message| found.extend(parse(&message)))?);
+        all.append(&mut socket.dump(request, |entries, message| entries.extend(parse(&message)))?);
     }
     Ok(all)
 }
@@ -186,7 +189,8 @@ pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
 pub(crate) fn list_fdb(sockets: &mut Sockets, netns: Netns, port: u32) -> Result<Vec<FdbEntry>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETNEIGH, &header(AF_BRIDGE, port, 0, 0));
     sockets.dump(netns, "list forwarding entries", request, |message| {
-        let listed = parse(message).filter(|one| one.link == port && one.is_static() && !one.is_own_address())?;
+        let listed =
+            parse(message).filter(|entry| entry.link == port && entry.is_static() && !entry.is_own_address())?;
         match listed.entry {
             Entry::Tunnel { mac, vtep } => Some(FdbEntry { mac, vtep: Some(vtep) }),
             Entry::Port { mac } => Some(FdbEntry { mac, vtep: None }),
@@ -202,7 +206,8 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec
         batch.u32(NDA_IFINDEX, link);
     };
     sockets.dump(netns, "list neighbours", request, |message| {
-        let is_wanted = |one: &ListedEntry| one.link == link && one.state & NUD_PERMANENT != 0 && !one.is_external();
+        let is_wanted =
+            |entry: &ListedEntry| entry.link == link && entry.state & NUD_PERMANENT != 0 && !entry.is_external();
         match parse(message).filter(is_wanted)?.entry {
             Entry::Neighbour { ip, mac } => Some(Neighbour { ip, mac }),
             Entry::Tunnel { .. } | Entry::Port { .. } => None,

@@ -93,7 +93,8 @@ pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
 #[must_use]
 pub fn netns_cookie(socket: BorrowedFd<'_>) -> Option<u64> {
     const SO_NETNS_COOKIE: libc::c_int = 71;
-    let (mut cookie, mut length) = (0u64, size_of::<u64>() as libc::socklen_t);
+    let mut cookie = 0u64;
+    let mut length = size_of::<u64>() as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes to `cookie`, which has this size; the descriptor is open.
     let result = unsafe {
         let cookie = (&raw mut cookie).cast();
@@ -107,7 +108,8 @@ pub fn netns_cookie(socket: BorrowedFd<'_>) -> Option<u64> {
 /// # Errors
 /// If the namespace cannot be entered. Then `work` was not run.
 pub fn run_in_netns_of<T>(socket: BorrowedFd<'_>, work: impl FnOnce() -> T) -> io::Result<T> {
-    let (file, host) = (netns_of_socket(socket)?, File::open(THREAD_NETNS)?);
+    let file = netns_of_socket(socket)?;
+    let host = File::open(THREAD_NETNS)?;
     SandboxNetns { path: "of a socket".to_owned(), file, host }.enter(work).map_err(io::Error::other)
 }
 

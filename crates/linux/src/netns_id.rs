@@ -39,6 +39,9 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
 }
 
 fn parse(message: &Message<'_>) -> Option<i32> {
-    let id = message.attributes(HEADER).find(NETNSA_NSID).filter(|_| message.kind == RTM_NEWNSID)?;
+    if message.kind != RTM_NEWNSID {
+        return None;
+    }
+    let id = message.attributes(HEADER).find(NETNSA_NSID)?;
     Some(read_u32(id).cast_signed()).filter(|&id| id != NETNSA_NSID_NOT_ASSIGNED)
 }

@@ -12,7 +12,7 @@ use nix::libc::{
     RTPROT_BOOT, RTPROT_KERNEL, RTPROT_UNSPEC,
 };
 
-use crate::rtnetlink::{AF_INET6, family, parse_ip};
+use crate::rtnetlink::{AF_INET6, family, offset, parse_ip};
 use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
@@ -59,20 +59,20 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     // The header has 8 bits for the table. The attribute RTA_TABLE carries larger table numbers.
     let table = route.table.map_or(Some(RT_TABLE_MAIN), |table| u8::try_from(table).ok());
     let mut header = [0; HEADER];
-    header[0] = family(dst.addr());
-    header[1] = dst.prefix_len();
-    header[4] = table.unwrap_or(0);
+    header[offset::FAMILY] = family(dst.addr());
+    header[offset::DST_LEN] = dst.prefix_len();
+    header[offset::TABLE] = table.unwrap_or(0);
     // RTPROT_UNSPEC deletes a route of any protocol, including a route of the kernel or of a routing daemon.
-    header[5] = match kind {
+    header[offset::PROTOCOL] = match kind {
         // systemd-networkd deletes routes without a link if they have another protocol.
         RTM_NEWROUTE if route.link == 0 => RTPROT_KERNEL,
         RTM_NEWROUTE => RTPROT_BOOT,
         _ => RTPROT_UNSPEC,
     };
-    header[6] = route.scope.unwrap_or(0);
-    header[7] = type_of(route.link);
+    header[offset::SCOPE] = route.scope.unwrap_or(0);
+    header[offset::TYPE] = type_of(route.link);
     if route.onlink {
-        header[8..].copy_from_slice(&u32::from(RTNH_F_ONLINK).to_ne_bytes());
+        header[offset::FLAGS..].copy_from_slice(&u32::from(RTNH_F_ONLINK).to_ne_bytes());
     }
 
     batch.message(kind, flags::ACK | flags, &header);
@@ -116,9 +116,9 @@ pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
     let mut batch = socket.batch();
     request_lookup(&mut batch, address);
-    let answer = socket.ask(&batch, parse_lookup).map_err(failed)?;
+    let reply = socket.ask(&batch, parse_lookup).map_err(failed)?;
     // The kernel answers with an error if there is no route to the address.
-    Ok(answer.is_ok_and(|route| route.is_some_and(|route| route.local)))
+    Ok(reply.is_ok_and(|route| route.is_some_and(|route| route.local)))
 }
 
 /// Returns "the host" or "the host's router" if the host or its default gateway has `address`, for an error message. A
@@ -146,10 +146,10 @@ pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError>
 
 fn request_lookup(batch: &mut Batch, to: IpAddr) {
     let mut header = [0; HEADER];
-    header[0] = family(to);
-    header[1] = if to.is_ipv4() { 32 } else { 128 };
+    header[offset::FAMILY] = family(to);
+    header[offset::DST_LEN] = if to.is_ipv4() { 32 } else { 128 };
     // Ask for the matching table entry. Without this flag, the reply for a local address always names `lo`.
-    header[8..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
+    header[offset::FLAGS..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
     batch.message(RTM_GETROUTE, 0, &header);
     batch.ip(RTA_DST, to);
 }
@@ -160,7 +160,7 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     let NextHop { link, gateway, .. } = next_hops.next().unwrap_or_default();
     let metrics = attributes.find(RTA_METRICS).map(Attributes::inside);
     Some(RouteLookup {
-        local: header[7] == RTN_LOCAL,
+        local: header[offset::TYPE] == RTN_LOCAL,
         link,
         gateway,
         others: next_hops.map(|hop| hop.link).collect(),
@@ -173,7 +173,7 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; HEADER];
-        header[7] = type_of(link);
+        header[offset::TYPE] = type_of(link);
         batch.list(RTM_GETROUTE, &header);
         batch.nonzero_u32(RTA_OIF, link);
     };
@@ -184,17 +184,17 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec
 /// of them.
 pub(crate) fn list_default(sockets: &mut Sockets, netns: Netns) -> Result<Vec<DefaultRoute>, KernelError> {
     let mut header = [0; HEADER];
-    header[4] = RT_TABLE_MAIN;
+    header[offset::TABLE] = RT_TABLE_MAIN;
     sockets.dump(netns, "list routes", |batch| batch.list(RTM_GETROUTE, &header), parse_default)
 }
 
 /// Parses a default route of the main table. Returns one value for each next hop, and none for other routes.
 fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
-    if header[1] != 0 || header[4] != RT_TABLE_MAIN || header[7] != RTN_UNICAST {
+    if header[offset::DST_LEN] != 0 || header[offset::TABLE] != RT_TABLE_MAIN || header[offset::TYPE] != RTN_UNICAST {
         return Vec::new();
     }
-    let family = if header[0] == AF_INET6 { Family::V6 } else { Family::V4 };
+    let family = if header[offset::FAMILY] == AF_INET6 { Family::V6 } else { Family::V4 };
     let priority = attributes.find(RTA_PRIORITY).map_or(0, read_u32);
     let next_hops = next_hops(header, attributes).into_iter().filter(|hop| hop.link != 0);
     next_hops.map(|NextHop { link, gateway, .. }| DefaultRoute { link, gateway, family, priority }).collect()
@@ -204,12 +204,14 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
 /// if `index` is 0.
 fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
-    let (family, prefix_length, scope) = (header[0], header[1], header[6]);
+    let family = header[offset::FAMILY];
+    let prefix_length = header[offset::DST_LEN];
+    let scope = header[offset::SCOPE];
     let unspecified = if family == AF_INET6 { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
     let dst = attributes.find(RTA_DST).and_then(parse_ip).unwrap_or(unspecified);
-    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[4]), read_u32);
+    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
     let Ok(dst) = IpNet::new(dst, prefix_length) else { return Vec::new() };
-    if header[7] != type_of(index) || table == u32::from(RT_TABLE_LOCAL) {
+    if header[offset::TYPE] != type_of(index) || table == u32::from(RT_TABLE_LOCAL) {
         return Vec::new();
     }
 
@@ -247,7 +249,7 @@ pub(crate) struct NextHop {
 pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHop> {
     let Some(mut rest) = attributes.find(RTA_MULTIPATH) else {
         let link = attributes.find(RTA_OIF).map_or(0, read_u32);
-        let onlink = read_u32(&header[8..]) & u32::from(RTNH_F_ONLINK) != 0;
+        let onlink = read_u32(&header[offset::FLAGS..]) & u32::from(RTNH_F_ONLINK) != 0;
         return vec![NextHop { link, gateway: attributes.find(RTA_GATEWAY).and_then(parse_ip), onlink }];
     };
 

@@ -11,7 +11,7 @@ use nix::libc::{
 };
 
 use crate::route::{HEADER, NextHop, RTM_F_FIB_MATCH, next_hops};
-use crate::rtnetlink::{AF_INET, AF_INET6, family, parse_ip};
+use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, parse_ip};
 use crate::rule::{FR_ACT_TO_TBL, FRA_IIFNAME, FRA_PRIORITY};
 use crate::sockets::Sockets;
 
@@ -66,9 +66,13 @@ impl RoutingTable {
     pub fn route(&mut self, Packet { to, from }: Packet<'_>) -> Result<Option<ChosenRoute>, KernelError> {
         let length = IpNet::from(to).prefix_len();
         let mut header = [0; HEADER];
-        (header[0], header[1], header[2]) = (family(to), length, from.map_or(0, |_| length));
+        header[offset::FAMILY] = family(to);
+        header[offset::DST_LEN] = length;
+        if from.is_some() {
+            header[offset::SRC_LEN] = length;
+        }
         let flags = if to.is_ipv4() { RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE } else { RTM_F_FIB_MATCH };
-        header[8..].copy_from_slice(&flags.to_ne_bytes());
+        header[offset::FLAGS..].copy_from_slice(&flags.to_ne_bytes());
 
         let socket = self.0.socket(Netns::Host)?;
         let mut batch = socket.batch();
@@ -80,15 +84,15 @@ impl RoutingTable {
                 batch.u32(RTA_IIF, link);
             }
         }
-        let answer = socket.ask(&batch, parse_route);
-        Ok(answer.map_err(|error| KernelError::io(format!("look up the route to {to}"), &error))?.ok().flatten())
+        let reply = socket.ask(&batch, parse_route);
+        Ok(reply.map_err(|error| KernelError::io(format!("look up the route to {to}"), &error))?.ok().flatten())
     }
 
     /// Returns the routes of the main table, once for each next hop. `unreachable`, `prohibit` and `blackhole` routes
     /// have the link index 0.
     pub fn main_routes(&mut self) -> Result<Vec<Route>, KernelError> {
         let mut header = [0; HEADER];
-        header[4] = RT_TABLE_MAIN;
+        header[offset::TABLE] = RT_TABLE_MAIN;
         self.0.dump(Netns::Host, "list routes", |batch| batch.list(RTM_GETROUTE, &header), parse_main_route)
     }
 
@@ -158,35 +162,56 @@ const fn refusal(kind: u8) -> Option<&'static str> {
     }
 }
 
+/// The fields that routes and rules have in common.
+struct CommonFields {
+    src: IpNet,
+    dst: IpNet,
+    table: u32,
+}
+
 /// Parses the source, destination and table of a route or a rule; both encode them alike. Returns `None` for families
 /// other than IPv4 and IPv6.
-fn parse_common(header: &[u8], attributes: Attributes<'_>) -> Option<(IpNet, IpNet, u32)> {
-    let unspecified = match header[0] {
+fn parse_common(header: &[u8], attributes: Attributes<'_>) -> Option<CommonFields> {
+    let unspecified = match header[offset::FAMILY] {
         AF_INET => IpAddr::from([0u8; 4]),
         AF_INET6 => IpAddr::from([0u8; 16]),
         _ => return None,
     };
     let net = |kind, length| IpNet::new(attributes.find(kind).and_then(parse_ip).unwrap_or(unspecified), length).ok();
-    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[4]), read_u32);
-    Some((net(RTA_SRC, header[2])?, net(RTA_DST, header[1])?, table))
+    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
+    Some(CommonFields {
+        src: net(RTA_SRC, header[offset::SRC_LEN])?,
+        dst: net(RTA_DST, header[offset::DST_LEN])?,
+        table,
+    })
 }
 
 fn parse_route(message: &Message<'_>) -> Option<ChosenRoute> {
     let (header, attributes) = message.parts(RTM_NEWROUTE, HEADER)?;
-    let (_, dst, table) = parse_common(header, attributes)?;
+    let CommonFields { dst, table, .. } = parse_common(header, attributes)?;
     let hops = next_hops(header, attributes);
     let gateway = hops.first()?.gateway;
-    Some(ChosenRoute { links: hops.iter().map(|hop| hop.link).collect(), dst, gateway, table, kind: header[7] })
+    Some(ChosenRoute {
+        links: hops.iter().map(|hop| hop.link).collect(),
+        dst,
+        gateway,
+        table,
+        kind: header[offset::TYPE],
+    })
 }
 
 fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
-    let common = parse_common(header, attributes).filter(|(.., table)| *table == u32::from(RT_TABLE_MAIN));
-    // The kernel also lists its cache of path MTUs.
-    let Some((_, dst, _)) = common.filter(|_| read_u32(&header[8..]) & RTM_F_CLONED == 0) else { return Vec::new() };
+    let Some(CommonFields { dst, table, .. }) = parse_common(header, attributes) else { return Vec::new() };
+    // The kernel also lists its cache of path MTUs, as cloned routes.
+    let is_cloned = read_u32(&header[offset::FLAGS..]) & RTM_F_CLONED != 0;
+    if is_cloned || table != u32::from(RT_TABLE_MAIN) {
+        return Vec::new();
+    }
+
     let priority = attributes.find(RTA_PRIORITY).map_or(0, read_u32);
     let route = |hop: NextHop| {
-        let link = if refusal(header[7]).is_some() { 0 } else { hop.link };
+        let link = if refusal(header[offset::TYPE]).is_some() { 0 } else { hop.link };
         Route { link, priority, ..Route::new(dst, hop.gateway) }
     };
     next_hops(header, attributes).into_iter().map(route).collect()
@@ -194,14 +219,14 @@ fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
 
 fn parse_rule(message: &Message<'_>) -> Option<Rule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let (src, dst, table) = parse_common(header, attributes)?;
+    let CommonFields { src, dst, table } = parse_common(header, attributes)?;
     Some(Rule {
         priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
         src,
         dst,
         iif: attributes.find(FRA_IIFNAME).map(read_text),
-        is_inverted: read_u32(&header[8..]) & FIB_RULE_INVERT != 0,
-        action: header[7],
+        is_inverted: read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
+        action: header[offset::ACTION],
         table,
     })
 }

@@ -1,10 +1,25 @@
-//! Address families and IP addresses in rtnetlink messages.
+//! Address families, IP addresses and header fields in rtnetlink messages.
 
 use std::net::IpAddr;
 
 pub(crate) const AF_INET: u8 = 2;
 pub(crate) const AF_BRIDGE: u8 = 7;
 pub(crate) const AF_INET6: u8 = 10;
+
+/// Byte offsets of the fields of `struct rtmsg`. `struct fib_rule_hdr` has the same layout.
+pub(crate) mod offset {
+    pub(crate) const FAMILY: usize = 0;
+    pub(crate) const DST_LEN: usize = 1;
+    pub(crate) const SRC_LEN: usize = 2;
+    pub(crate) const TABLE: usize = 4;
+    pub(crate) const PROTOCOL: usize = 5;
+    pub(crate) const SCOPE: usize = 6;
+    /// The type of a route (`RTN_*`).
+    pub(crate) const TYPE: usize = 7;
+    /// The action of a rule (`FR_ACT_*`).
+    pub(crate) const ACTION: usize = 7;
+    pub(crate) const FLAGS: usize = 8;
+}
 
 /// Returns the address family of an IP address: `AF_INET` or `AF_INET6`.
 pub(crate) const fn family(address: IpAddr) -> u8 {

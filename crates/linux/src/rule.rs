@@ -8,7 +8,7 @@ use netlink::{Batch, Message, flags, read_text, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
 
-use crate::rtnetlink::{AF_INET, AF_INET6, family, parse_ip};
+use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, parse_ip};
 use crate::sockets::Sockets;
 
 /// Length of `struct fib_rule_hdr`.
@@ -36,9 +36,9 @@ pub(crate) fn delete(batch: &mut Batch, rule: &RoutingRule) {
 
 fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
     let mut header = [0; HEADER];
-    header[0] = family(rule.dst.addr());
-    header[1] = rule.dst.prefix_len();
-    header[7] = if matches!(rule.action, RuleAction::Prohibit) { FR_ACT_PROHIBIT } else { FR_ACT_TO_TBL };
+    header[offset::FAMILY] = family(rule.dst.addr());
+    header[offset::DST_LEN] = rule.dst.prefix_len();
+    header[offset::ACTION] = if matches!(rule.action, RuleAction::Prohibit) { FR_ACT_PROHIBIT } else { FR_ACT_TO_TBL };
     batch.message(kind, flags::ACK | flags, &header);
     if rule.dst.prefix_len() > 0 {
         batch.ip(FRA_DST, rule.dst.addr());
@@ -71,21 +71,26 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
 /// Parses a rule. `None` if another program has created it.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let unspecified = match header[0] {
+    let unspecified = match header[offset::FAMILY] {
         AF_INET => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         AF_INET6 => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         _ => return None,
     };
-    attributes.find(FRA_PROTOCOL).filter(|protocol| *protocol == [RTPROT_KERNEL])?;
-    let action = match header[7] {
-        FR_ACT_TO_TBL => RuleAction::Lookup(attributes.find(FRA_TABLE).map_or(u32::from(header[4]), read_u32)),
+    if attributes.find(FRA_PROTOCOL)? != [RTPROT_KERNEL] {
+        return None;
+    }
+    let action = match header[offset::ACTION] {
+        FR_ACT_TO_TBL => {
+            RuleAction::Lookup(attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32))
+        }
         FR_ACT_PROHIBIT => RuleAction::Prohibit,
         _ => return None,
     };
     Some(RoutingRule {
         priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
         iif: attributes.find(FRA_IIFNAME).map(read_text).unwrap_or_default(),
-        dst: IpNet::new(attributes.find(FRA_DST).and_then(parse_ip).unwrap_or(unspecified), header[1]).ok()?,
+        dst: IpNet::new(attributes.find(FRA_DST).and_then(parse_ip).unwrap_or(unspecified), header[offset::DST_LEN])
+            .ok()?,
         action,
         network: attributes.find(FRA_FWMARK).map_or(0, read_u32),
     })
@@ -106,9 +111,9 @@ pub(crate) fn delete_for_source(batch: &mut Batch, rule: &SourceRule) {
 
 fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
     let mut header = [0; HEADER];
-    header[0] = family(rule.source);
-    header[2] = IpNet::from(rule.source).prefix_len();
-    header[7] = FR_ACT_TO_TBL;
+    header[offset::FAMILY] = family(rule.source);
+    header[offset::SRC_LEN] = IpNet::from(rule.source).prefix_len();
+    header[offset::ACTION] = FR_ACT_TO_TBL;
     batch.message(kind, flags::ACK | flags, &header);
     batch.ip(FRA_SRC, rule.source);
     batch.u32(FRA_TABLE, rule.table);
@@ -127,7 +132,8 @@ pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>,
 fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let source = attributes.find(FRA_SRC).and_then(parse_ip)?;
-    let table = attributes.find(FRA_TABLE).map_or(u32::from(header[4]), read_u32);
-    let is_single = header[2] == IpNet::from(source).prefix_len() && header[7] == FR_ACT_TO_TBL;
+    let table = attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
+    let is_single =
+        header[offset::SRC_LEN] == IpNet::from(source).prefix_len() && header[offset::ACTION] == FR_ACT_TO_TBL;
     is_single.then_some(SourceRule { source, table })
 }

@@ -98,8 +98,8 @@ impl Sockets {
         let socket = self.socket(netns)?;
         let mut batch = socket.batch();
         requests(&mut batch);
-        let answers = socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
-        Ok(answers.into_iter().next_back().unwrap_or(Ok(())))
+        let replies = socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
+        Ok(replies.into_iter().next_back().unwrap_or(Ok(())))
     }
 
     /// Requests one object. Returns `None` if the kernel answers with one of the errors in `absent`. `what` is the text
@@ -131,7 +131,7 @@ impl Sockets {
         mut parse: impl FnMut(&Message<'_>) -> I,
     ) -> Result<Vec<T>, KernelError> {
         self.socket(netns)?
-            .dump_changing(request, |found: &mut Vec<T>, message| found.extend(parse(&message)))
+            .dump_changing(request, |objects: &mut Vec<T>, message| objects.extend(parse(&message)))
             .map_err(|refusal| refused(format!("{what} {netns}"), refusal))
     }
 }

@@ -6,6 +6,7 @@ use crate::flags;
 
 pub(crate) const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
+const NLMSGERR_ATTR_MSG: u16 = 1;
 /// Length of `struct nlmsghdr`.
 pub(crate) const HEADER: usize = 16;
 /// `NLA_TYPE_MASK`: the type of an attribute without `NLA_F_NESTED` and `NLA_F_NET_BYTEORDER`.
@@ -39,7 +40,10 @@ impl<'a> Message<'a> {
     /// Returns the fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter
     /// than the header.
     pub fn parts(&self, kind: u16, header: usize) -> Option<(&'a [u8], Attributes<'a>)> {
-        let bytes = self.payload.get(..header).filter(|_| self.kind == kind)?;
+        if self.kind != kind {
+            return None;
+        }
+        let bytes = self.payload.get(..header)?;
         Some((bytes, self.attributes(header)))
     }
 }
@@ -74,7 +78,7 @@ impl<'a> Attributes<'a> {
 
     /// Returns the value of the first attribute of this type.
     pub fn find(mut self, kind: u16) -> Option<&'a [u8]> {
-        self.find_map(|(found, value)| (found == kind).then_some(value))
+        self.find_map(|(attribute, value)| (attribute == kind).then_some(value))
     }
 }
 
@@ -117,17 +121,21 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
     if errno == 0 {
         return Some(Ok(()));
     }
+
+    // The attributes follow the errno and, in an error, the echoed request or only its header.
     let request = read_u32(message.payload.get(4..).unwrap_or_default()) as usize;
     let skip = match message.kind {
         NLMSG_DONE => 4,
         _ if message.flags & flags::CAPPED != 0 => 4 + HEADER,
         _ => 4 + aligned(request),
     };
-    let words = match message.payload.get(skip..) {
-        Some(bytes) if message.flags & flags::ACK_TLVS != 0 => Attributes::inside(bytes).find(1).map(read_text),
+    let text = match message.payload.get(skip..) {
+        Some(bytes) if message.flags & flags::ACK_TLVS != 0 => {
+            Attributes::inside(bytes).find(NLMSGERR_ATTR_MSG).map(read_text)
+        }
         _ => None,
     };
-    Some(Err(Refusal { errno, message: words.unwrap_or_default() }))
+    Some(Err(Refusal { errno, message: text.unwrap_or_default() }))
 }
 
 /// Reads a 32-bit value in host byte order. Returns 0 if `value` is too short.

@@ -101,7 +101,7 @@ impl Netlink {
     /// # Errors
     /// If no datagram is queued, because the kernel has dropped the reply.
     pub fn receive(&mut self, each: impl FnMut(Message<'_>) -> bool) -> io::Result<()> {
-        if self.receive_now(each)? { Ok(()) } else { Err(no_answer()) }
+        if self.receive_now(each)? { Ok(()) } else { Err(no_reply()) }
     }
 
     /// Reads one datagram without blocking, and calls `each` for its messages until `each` returns `false`. Returns
@@ -162,18 +162,18 @@ impl Netlink {
         batch: &Batch,
         mut each: impl FnMut(Message<'_>),
     ) -> io::Result<Vec<Result<(), Refusal>>> {
-        let mut answers: Vec<Option<Result<(), Refusal>>> = vec![None; batch.count()];
-        let mut missing = answers.len();
+        let mut replies: Vec<Option<Result<(), Refusal>>> = vec![None; batch.count()];
+        let mut missing = replies.len();
         self.send(batch)?;
 
-        let mut is_answered = true;
-        while missing > 0 && is_answered {
-            is_answered = self.receive_now(|message| {
+        let mut has_received = true;
+        while missing > 0 && has_received {
+            has_received = self.receive_now(|message| {
                 let index = message.sequence.wrapping_sub(batch.first) as usize;
-                if index < answers.len() {
+                if index < replies.len() {
                     match acknowledgement(&message) {
-                        Some(answer) => {
-                            if answers[index].replace(answer).is_none() {
+                        Some(reply) => {
+                            if replies[index].replace(reply).is_none() {
                                 missing -= 1;
                             }
                         }
@@ -184,9 +184,9 @@ impl Netlink {
             })?;
         }
 
-        let first = if missing > 0 { answers.first().cloned().flatten() } else { None };
-        let answers = answers.into_iter().map(|answer| answer.or_else(|| first.clone()));
-        answers.map(|answer| answer.ok_or_else(no_answer)).collect()
+        let first = if missing > 0 { replies.first().cloned().flatten() } else { None };
+        let replies = replies.into_iter().map(|reply| reply.or_else(|| first.clone()));
+        replies.map(|reply| reply.ok_or_else(no_reply)).collect()
     }
 
     /// Sends a message that requests one object, and parses the object with `read`.
@@ -199,11 +199,11 @@ impl Netlink {
     ) -> io::Result<Result<Option<T>, Refusal>> {
         self.send(batch)?;
 
-        let mut answer = None;
-        while answer.is_none() {
+        let mut reply = None;
+        while reply.is_none() {
             self.receive(|message| {
-                if message.sequence == batch.first && answer.is_none() {
-                    answer = Some(match acknowledgement(&message) {
+                if message.sequence == batch.first && reply.is_none() {
+                    reply = Some(match acknowledgement(&message) {
                         Some(Err(refusal)) => Err(refusal),
                         Some(Ok(())) => Ok(None),
                         None => Ok(read(&message)),
@@ -212,7 +212,7 @@ impl Netlink {
                 true
             })?;
         }
-        Ok(answer.unwrap_or(Ok(None)))
+        Ok(reply.unwrap_or(Ok(None)))
     }
 
     /// Requests a list of objects. `fill` adds the message, with [`flags::DUMP`]. `each` gets every object and adds it
@@ -271,13 +271,14 @@ impl Netlink {
         fill(&mut batch);
         self.send(&batch)?;
 
-        let (mut interrupted, mut done) = (false, None);
+        let mut interrupted = false;
+        let mut done = None;
         while done.is_none() {
             self.receive(|message| {
                 if message.sequence == batch.first {
                     interrupted |= message.flags & flags::DUMP_INTR != 0;
                     match acknowledgement(&message) {
-                        Some(answer) => done = Some(answer),
+                        Some(reply) => done = Some(reply),
                         None => each(message),
                     }
                 }
@@ -289,6 +290,6 @@ impl Netlink {
 }
 
 /// Returns the error for a reply that the kernel has dropped.
-fn no_answer() -> io::Error {
+fn no_reply() -> io::Error {
     io::Error::other("the kernel did not answer")
 }

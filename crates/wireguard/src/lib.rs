@@ -23,6 +23,7 @@ const CTRL_ATTR_FAMILY_NAME: u16 = 2;
 /// Length of `struct genlmsghdr`.
 const HEADER: usize = 4;
 
+const WG_GENL_VERSION: u8 = 1;
 const WG_CMD_GET_DEVICE: u8 = 0;
 const WG_CMD_SET_DEVICE: u8 = 1;
 const WGDEVICE_A_IFNAME: u16 = 2;
@@ -118,7 +119,7 @@ impl WireGuard {
     pub fn read(&mut self, device: &str) -> Result<Settings, KernelError> {
         let Self { socket, family } = self;
         let request = |batch: &mut Batch| {
-            batch.list(*family, &[WG_CMD_GET_DEVICE, 1, 0, 0]);
+            batch.list(*family, &[WG_CMD_GET_DEVICE, WG_GENL_VERSION, 0, 0]);
             batch.text(WGDEVICE_A_IFNAME, device);
         };
 
@@ -164,11 +165,11 @@ impl WireGuard {
 
     fn write(&mut self, device: &str, what: &str, fill: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
         let mut batch = self.socket.batch();
-        batch.message(self.family, flags::ACK, &[WG_CMD_SET_DEVICE, 1, 0, 0]);
+        batch.message(self.family, flags::ACK, &[WG_CMD_SET_DEVICE, WG_GENL_VERSION, 0, 0]);
         batch.text(WGDEVICE_A_IFNAME, device);
         fill(&mut batch);
-        let answers = self.socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
-        answers.into_iter().collect::<Result<(), Refusal>>().map_err(|refusal| refused(what, refusal))
+        let replies = self.socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
+        replies.into_iter().collect::<Result<(), Refusal>>().map_err(|refusal| refused(what, refusal))
     }
 }
 

@@ -24,6 +24,6 @@ pub fn add_alternative_name(link: &str, name: &str) -> Result<(), KernelError> {
     batch.message(RTM_NEWLINKPROP, flags::ACK | flags::CREATE | flags::EXCL, &header(0, 0, 0, 0));
     batch.text(IFLA_IFNAME, link);
     batch.nest(IFLA_PROP_LIST, |names| names.text(IFLA_ALT_IFNAME, name));
-    let answers = socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what(), &error))?;
-    answers.into_iter().collect::<Result<_, _>>().map_err(|refusal| refused(what(), refusal))
+    let replies = socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what(), &error))?;
+    replies.into_iter().collect::<Result<_, _>>().map_err(|refusal| refused(what(), refusal))
 }

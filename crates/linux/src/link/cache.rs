@@ -17,7 +17,7 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 use super::message;
 use crate::netns_id;
-use crate::sockets::{Sockets, open_rtnetlink};
+use crate::sockets::Sockets;
 
 /// Length of `struct nlmsghdr`.
 const NLMSG_HEADER: usize = 16;
@@ -33,24 +33,29 @@ pub(super) struct LinkCache {
     changed: BTreeSet<u32>,
     netns_ids: Option<Vec<i32>>,
     /// The links of other network namespaces, by their ids.
-    others: HashMap<i32, Vec<OtherNetns>>,
+    other_netns_links: HashMap<i32, Vec<OtherNetns>>,
 }
 
 /// Switches the cache on, for the network namespace of the calling thread. Without privileges, it stays off.
 pub(crate) fn enable() {
-    let subscribe = |mut socket: Netlink| -> io::Result<Netlink> {
-        socket.join(RTNLGRP_LINK)?;
-        socket.socket().add_membership(RTNLGRP_NSID)?;
-        socket.socket().set_listen_all_namespaces(true)?;
-        Ok(socket)
-    };
-    *lock() = open_rtnetlink().ok().and_then(|socket| subscribe(socket).ok()).map(|notifications| LinkCache {
-        notifications,
-        host: None,
-        changed: BTreeSet::new(),
-        netns_ids: None,
-        others: HashMap::new(),
-    });
+    *lock() = subscribe()
+        .map(|notifications| LinkCache {
+            notifications,
+            host: None,
+            changed: BTreeSet::new(),
+            netns_ids: None,
+            other_netns_links: HashMap::new(),
+        })
+        .ok();
+}
+
+/// Opens a socket that receives the changes of links and netns IDs from all network namespaces.
+fn subscribe() -> io::Result<Netlink> {
+    let mut socket = Netlink::open(netlink::ROUTE)?;
+    socket.join(RTNLGRP_LINK)?;
+    socket.socket().add_membership(RTNLGRP_NSID)?;
+    socket.socket().set_listen_all_namespaces(true)?;
+    Ok(socket)
 }
 
 fn lock() -> MutexGuard<'static, Option<LinkCache>> {
@@ -109,7 +114,7 @@ impl LinkCache {
         netns_id: i32,
         list: impl FnOnce() -> Result<Vec<OtherNetns>, KernelError>,
     ) -> Result<&[OtherNetns], KernelError> {
-        Ok(match self.others.entry(netns_id) {
+        Ok(match self.other_netns_links.entry(netns_id) {
             Entry::Occupied(known) if !known.get().iter().any(|other| is_unsettled(&other.link)) => known.into_mut(),
             entry => entry.insert_entry(list()?).into_mut(),
         })
@@ -121,8 +126,9 @@ impl LinkCache {
                 Ok(()) | Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => return,
                 Err(errno) => {
-                    (self.host, self.netns_ids) = (None, None);
-                    self.others.clear();
+                    self.host = None;
+                    self.netns_ids = None;
+                    self.other_netns_links.clear();
                     // After ENOBUFS, keep reading: the kernel sends no new notification until the queue is empty.
                     if errno != Errno::ENOBUFS {
                         return;
@@ -134,14 +140,15 @@ impl LinkCache {
 
     /// Reads the header of one notification, and invalidates the cached link or namespace that it refers to.
     fn read_notification(&mut self) -> Result<(), Errno> {
-        let (mut bytes, mut control) = ([0; NLMSG_HEADER + 12], nix::cmsg_space!(i32));
+        let mut bytes = [0; NLMSG_HEADER + 12];
+        let mut control = nix::cmsg_space!(i32);
         let mut buffers = [IoSliceMut::new(&mut bytes)];
         let socket = self.notifications.socket().as_raw_fd();
         let received = recvmsg::<()>(socket, &mut buffers, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
         // The control message `NETLINK_LISTEN_ALL_NSID` has the ID of the namespace in which the change happened.
         for message in received.cmsgs()? {
             if let ControlMessageOwned::Unknown(message) = message {
-                self.others.remove(&read_u32(&message.data_bytes).cast_signed());
+                self.other_netns_links.remove(&read_u32(&message.data_bytes).cast_signed());
             }
         }
 
@@ -153,7 +160,7 @@ impl LinkCache {
         } else {
             // A netns ID was assigned or freed; it is the first attribute (`NETNSA_NSID`). Drop its cached links,
             // because the kernel reuses IDs.
-            self.others.remove(&read_u32(&payload[8..]).cast_signed());
+            self.other_netns_links.remove(&read_u32(&payload[8..]).cast_signed());
             self.netns_ids = None;
         }
         Ok(())

@@ -101,8 +101,8 @@ impl Creation<'_> {
                 created = Some(created_link(&link));
             }
         };
-        let answers = socket.exchange(&batch, read_echo).map_err(|error| KernelError::io(&*self.what, &error))?;
-        if let Some(Err(refusal)) = answers.into_iter().next() {
+        let replies = socket.exchange(&batch, read_echo).map_err(|error| KernelError::io(&*self.what, &error))?;
+        if let Some(Err(refusal)) = replies.into_iter().next() {
             return Err(self.refused(refusal));
         }
 

@@ -16,8 +16,8 @@ use super::message;
 /// A child process sends the request, because the sender is blocked until the RCU grace periods have passed. This
 /// process waits only for the echo, which the kernel (since Linux 6.2) sends when it unlists the link.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
-    if let Some(answer) = delete_in_child(socket, index)? {
-        return Ok(answer);
+    if let Some(reply) = delete_in_child(socket, index)? {
+        return Ok(reply);
     }
     let mut batch = socket.batch();
     message::delete(&mut batch, index);
@@ -39,15 +39,21 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
         }
         let has_ended = polled[1].any().unwrap_or(true);
 
-        let mut answer = None;
-        while answer.is_none()
-            && socket.receive_now(|message| {
-                answer = (message.sequence == sequence).then(|| acknowledgement(&message).unwrap_or(Ok(())));
-                answer.is_none()
-            })?
-        {}
-        if answer.is_some() || has_ended {
-            return Ok(answer);
+        let mut reply = None;
+        while reply.is_none() {
+            let has_received = socket.receive_now(|message| {
+                if message.sequence == sequence {
+                    // A reply that is no acknowledgement is the echo, which means success.
+                    reply = Some(acknowledgement(&message).unwrap_or(Ok(())));
+                }
+                reply.is_none()
+            })?;
+            if !has_received {
+                break;
+            }
+        }
+        if reply.is_some() || has_ended {
+            return Ok(reply);
         }
     }
 }

@@ -63,11 +63,12 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     let mut batch = socket.batch();
     request_ports(&mut batch, master);
     socket.send(&batch).map_err(|error| KernelError::io(what(), &error))?;
-    let (mut found, mut end) = (false, None);
+    let mut found = false;
+    let mut end = None;
     while !found && end.is_none() {
         let read = |message: Message<'_>| {
             match netlink::acknowledgement(&message) {
-                Some(answer) => end = Some(answer),
+                Some(reply) => end = Some(reply),
                 None => found |= parse(&message).is_some_and(|link| link.group == group && is_port_of(&link, master)),
             }
             !found

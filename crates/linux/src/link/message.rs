@@ -119,7 +119,9 @@ fn veth_peer(batch: &mut Batch, peer: &Peer, mtu: Option<u32>, sandbox: Option<R
     batch.raw(&header(0, 0, 0, 0));
     common_attributes(batch, &peer.name, peer.mac, mtu);
     one_queue(batch);
-    if let Some(sandbox) = sandbox.filter(|_| peer.netns == Netns::Sandbox) {
+    if let Some(sandbox) = sandbox
+        && peer.netns == Netns::Sandbox
+    {
         batch.u32(IFLA_NET_NS_FD, sandbox.cast_unsigned());
     }
 }

@@ -27,15 +27,15 @@ pub(super) fn follow_uplink(sockets: &mut Sockets, veth: &CreatedLink, bridge: u
     let uplink = route::uplink(sockets)?;
     let mut sizes = read(sockets, uplink.unwrap_or(0))?.map_or([DEFAULT; 4], |(sizes, _)| sizes);
 
-    if let Some((of_bridge, group)) = read(sockets, bridge)? {
+    if let Some((bridge_sizes, group)) = read(sockets, bridge)? {
         if sizes.iter().any(|size| *size > DEFAULT) && has_vxlan_port(sockets, bridge)? {
             // Cap the GSO and GRO sizes at the default: the VXLAN port cannot carry larger packets.
             sizes = sizes.map(|size| size.min(DEFAULT));
         }
         if !is_shared_group(group) {
             // Do not change another program's bridge. Cap the veth's sizes at the bridge's instead.
-            sizes = std::array::from_fn(|index| sizes[index].min(of_bridge[index]));
-        } else if sizes != of_bridge && !write(sockets, Netns::Host, bridge, sizes)? {
+            sizes = std::array::from_fn(|index| sizes[index].min(bridge_sizes[index]));
+        } else if sizes != bridge_sizes && !write(sockets, Netns::Host, bridge, sizes)? {
             // The bridge has refused the sizes because a port does not support them. Leave the veth at the default.
             return Ok(());
         }

@@ -44,8 +44,8 @@ pub(crate) fn find_in_other_netns(
 
         // The kernel ignores the filter if the module for this kind is not loaded.
         let mut links = links.iter().filter(|other| kind.is_none_or(|kind| other.link.kind.name() == kind));
-        if let Some(found) = links.find(|other| wanted(other)) {
-            return Ok(SearchResult::Found(found.clone()));
+        if let Some(link) = links.find(|other| wanted(other)) {
+            return Ok(SearchResult::Found(link.clone()));
         }
     }
     Ok(if unreadable { SearchResult::Unknown } else { SearchResult::NotFound })
@@ -92,7 +92,7 @@ fn dump(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<
             batch.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, kind));
         }
     };
-    let parse = |found: &mut Vec<Link>, message: Message<'_>| found.extend(parse(&message));
+    let parse = |links: &mut Vec<Link>, message: Message<'_>| links.extend(parse(&message));
     match sockets.socket(Netns::Host)?.dump_changing(request, parse) {
         // The namespace was deleted after its id was listed.
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(Vec::new()),

@@ -73,9 +73,15 @@ fn set(file: &File, operation: libc::Ioctl, value: c_ulong) -> io::Result<()> {
 fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     let [owner, group] = [tap.owner, tap.group].map(|id| id.map(|id| id.to_string()));
     let mut arguments = vec!["tuntap", "add", "mode", "tap", "name", name];
-    arguments.extend(tap.multi_queue.then_some("multi_queue"));
-    arguments.extend(owner.iter().flat_map(|id| ["user", id]));
-    arguments.extend(group.iter().flat_map(|id| ["group", id]));
+    if tap.multi_queue {
+        arguments.push("multi_queue");
+    }
+    if let Some(owner) = &owner {
+        arguments.extend(["user", owner]);
+    }
+    if let Some(group) = &group {
+        arguments.extend(["group", group]);
+    }
     fs::write(EXEC_CONTEXT, context)
         .map_err(|error| io::Error::other(format!("selinuxContext {context:?} cannot be used: {error}")))?;
     let output = process::run(&Call { arguments: &arguments, ..Call::new(Path::new("ip")) });

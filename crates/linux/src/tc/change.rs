@@ -9,7 +9,7 @@ use nix::libc::{RTM_DELQDISC, RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_K
 use super::message::{
     ETH_P_ALL, ETH_P_IP, ETH_P_IPV6, INGRESS_HANDLE, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, TCA_ACT_KIND,
     TCA_ACT_OPTIONS, TCA_EGRESS_REDIR, TCA_HTB_CEIL64, TCA_HTB_INIT, TCA_HTB_PARMS, TCA_HTB_RATE64, TCA_MIRRED_PARMS,
-    TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID, TCA_U32_SEL, U32_SELECTOR, header,
+    TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID, TCA_U32_SEL, U32_SELECTOR, U32Key, header,
 };
 
 const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
@@ -113,11 +113,11 @@ fn filter_info(priority: u16, protocol: u16) -> u32 {
 }
 
 /// Encodes `struct tc_u32_sel` with its keys.
-fn keys(list: &[(u32, u32, i32)]) -> Vec<u8> {
+fn keys(list: &[U32Key]) -> Vec<u8> {
     let mut bytes = vec![0; U32_SELECTOR];
     bytes[0] = TC_U32_TERMINAL;
     bytes[2] = u8::try_from(list.len()).unwrap_or(u8::MAX);
-    for (mask, value, offset) in list {
+    for U32Key { mask, value, offset } in list {
         bytes.extend_from_slice(&mask.to_be_bytes());
         bytes.extend_from_slice(&value.to_be_bytes());
         bytes.extend_from_slice(&offset.to_ne_bytes());
@@ -127,21 +127,21 @@ fn keys(list: &[(u32, u32, i32)]) -> Vec<u8> {
 }
 
 /// Returns the offset of the source or destination address in the IP header.
-const fn address_offset(v4: bool, side: PacketAddress) -> i32 {
-    match (v4, side) {
-        (true, PacketAddress::Source) => 12,
-        (true, PacketAddress::Destination) => 16,
-        (false, PacketAddress::Source) => 8,
-        (false, PacketAddress::Destination) => 24,
+const fn address_offset(filter: &SubnetFilter) -> u32 {
+    match (filter.subnet, filter.address) {
+        (IpNet::V4(_), PacketAddress::Source) => 12,
+        (IpNet::V4(_), PacketAddress::Destination) => 16,
+        (IpNet::V6(_), PacketAddress::Source) => 8,
+        (IpNet::V6(_), PacketAddress::Destination) => 24,
     }
 }
 
 /// Creates a filter that puts the packets of a subnet into a class.
 fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
     // Filters with the same priority must have the same protocol.
-    let (v4, priority, protocol) = match filter.subnet {
-        IpNet::V4(_) => (true, 16, ETH_P_IP),
-        IpNet::V6(_) => (false, 15, ETH_P_IPV6),
+    let (priority, protocol) = match filter.subnet {
+        IpNet::V4(_) => (16, ETH_P_IP),
+        IpNet::V6(_) => (15, ETH_P_IPV6),
     };
     batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, ROOT_HANDLE, filter_info(priority, protocol)));
     batch.text(TCA_KIND, "u32");
@@ -150,14 +150,14 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
         IpNet::V6(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
     };
     let word = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-    let mut at = address_offset(v4, filter.address);
+    let mut offset = address_offset(filter);
     let mut list = Vec::with_capacity(4);
     for (mask, value) in mask.chunks_exact(4).zip(value.chunks_exact(4)) {
         // A key with the mask 0 matches every packet. It is needed only if there is no other key.
         if word(mask) != 0 || list.is_empty() {
-            list.push((word(mask), word(value), at));
+            list.push(U32Key { mask: word(mask), value: word(value), offset });
         }
-        at += 4;
+        offset += 4;
     }
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | u32::from(filter.class));
@@ -171,7 +171,7 @@ fn redirect(batch: &mut Batch, link: u32, to: u32) {
     batch.text(TCA_KIND, "u32");
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
-        options.attribute(TCA_U32_SEL, &keys(&[(0, 0, 0)]));
+        options.attribute(TCA_U32_SEL, &keys(&[U32Key { mask: 0, value: 0, offset: 0 }]));
         options.nest(TCA_U32_ACT, |actions| {
             actions.nest(1, |action| {
                 action.text(TCA_ACT_KIND, "mirred");

@@ -44,6 +44,14 @@ pub(super) const ETH_P_ALL: u16 = 0x0003;
 pub(super) const ETH_P_IP: u16 = 0x0800;
 pub(super) const ETH_P_IPV6: u16 = 0x86dd;
 
+/// A key of a u32 filter (`struct tc_u32_key`). It matches if the masked 32-bit word of a packet equals `value`.
+pub(super) struct U32Key {
+    pub(super) mask: u32,
+    pub(super) value: u32,
+    /// Offset of the word in the IP header, in bytes.
+    pub(super) offset: u32,
+}
+
 /// `struct tcmsg`.
 pub(super) fn header(link: u32, handle: u32, parent: u32, info: u32) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];

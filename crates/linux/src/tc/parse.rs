@@ -8,7 +8,7 @@ use nix::libc::{RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIO
 use super::message::{
     ETH_P_IP, ETH_P_IPV6, HEADER, ROOT_HANDLE, TCA_ACT_KIND, TCA_ACT_OPTIONS, TCA_EGRESS_REDIR, TCA_HTB_INIT,
     TCA_HTB_PARMS, TCA_HTB_RATE64, TCA_MIRRED_PARMS, TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID,
-    TCA_U32_SEL, U32_KEY, U32_SELECTOR,
+    TCA_U32_SEL, U32_KEY, U32_SELECTOR, U32Key,
 };
 
 /// A queueing discipline.
@@ -59,20 +59,32 @@ fn kind_and_options<'a>(message: &Message<'a>, message_type: u16) -> Option<(Str
 /// Parses a queueing discipline.
 pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     let (kind, options) = kind_and_options(message, RTM_NEWQDISC)?;
-    // `struct tc_tbf_qopt`: rate, peak rate, limit, buffer, mtu.
-    let bucket = options.find(TCA_TBF_PARMS).filter(|_| kind == "tbf").map(|parameters| TokenBucket {
-        rate: rate(options, parameters, TCA_TBF_RATE64),
-        limit: field(parameters, 24),
-        buffer: field(parameters, 28),
-    });
-    let default = options.find(TCA_HTB_INIT).filter(|_| kind == "htb").map(|parameters| minor(field(parameters, 8)));
+    let bucket = if kind == "tbf" {
+        // `struct tc_tbf_qopt`: rate, peak rate, limit, buffer, mtu.
+        options.find(TCA_TBF_PARMS).map(|parameters| TokenBucket {
+            rate: rate(options, parameters, TCA_TBF_RATE64),
+            limit: field(parameters, 24),
+            buffer: field(parameters, 28),
+        })
+    } else {
+        None
+    };
+    let default = if kind == "htb" {
+        // `struct tc_htb_glob`: version, rate2quantum, defcls.
+        options.find(TCA_HTB_INIT).map(|parameters| minor(field(parameters, 8)))
+    } else {
+        None
+    };
     Some(Qdisc { kind, handle: field(message.payload, 8), bucket, default })
 }
 
 /// Parses a class of an `htb`.
 pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
     let (kind, options) = kind_and_options(message, RTM_NEWTCLASS)?;
-    let parameters = options.find(TCA_HTB_PARMS).filter(|_| kind == "htb")?;
+    if kind != "htb" {
+        return None;
+    }
+    let parameters = options.find(TCA_HTB_PARMS)?;
     let rate = rate(options, parameters, TCA_HTB_RATE64);
     Some(HtbClass { minor: minor(field(message.payload, 8)), rate, buffer: field(parameters, 24) })
 }
@@ -85,25 +97,33 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     if field(message.payload, 8).trailing_zeros() >= 12 {
         return None;
     }
-    let Some(filter) = options.find(TCA_U32_SEL).filter(|_| kind == "u32") else { return Some(Filter::Other) };
-    let keys: Vec<(u32, u32, u32)> =
-        filter.get(U32_SELECTOR..).unwrap_or_default().chunks_exact(U32_KEY).map(key).collect();
+    if kind != "u32" {
+        return Some(Filter::Other);
+    }
+
+    let Some(filter) = options.find(TCA_U32_SEL) else { return Some(Filter::Other) };
+    let keys: Vec<U32Key> = filter.get(U32_SELECTOR..).unwrap_or_default().chunks_exact(U32_KEY).map(key).collect();
     if let Some(actions) = options.find(TCA_U32_ACT) {
-        let matches_all = keys.iter().all(|(mask, ..)| *mask == 0);
-        return Some(redirect(actions).filter(|_| matches_all).map_or(Filter::Other, Filter::Redirect));
+        let matches_all = keys.iter().all(|key| key.mask == 0);
+        if !matches_all {
+            return Some(Filter::Other);
+        }
+        return Some(redirect(actions).map_or(Filter::Other, Filter::Redirect));
     }
     // The lower half of `tcm_info` is the protocol in network byte order.
     let protocol = u16::from_be(minor(field(message.payload, 16)));
     let class = options.find(TCA_U32_CLASSID).map(read_u32).filter(|class| class & 0xffff_0000 == ROOT_HANDLE);
-    let selected = subnet(protocol, &keys).zip(class);
-    Some(selected.map_or(Filter::Other, |((subnet, address), class)| {
-        Filter::Select(SubnetFilter { subnet, address, class: minor(class) })
-    }))
+    match (subnet(protocol, &keys), class) {
+        (Some((subnet, address)), Some(class)) => {
+            Some(Filter::Select(SubnetFilter { subnet, address, class: minor(class) }))
+        }
+        _ => Some(Filter::Other),
+    }
 }
 
 /// Parses a `struct tc_u32_key`.
-fn key(bytes: &[u8]) -> (u32, u32, u32) {
-    (u32::from_be(field(bytes, 0)), u32::from_be(field(bytes, 4)), field(bytes, 8))
+fn key(bytes: &[u8]) -> U32Key {
+    U32Key { mask: u32::from_be(field(bytes, 0)), value: u32::from_be(field(bytes, 4)), offset: field(bytes, 8) }
 }
 
 /// Returns the index of the link to which the first action redirects packets.
@@ -116,8 +136,8 @@ fn redirect(actions: &[u8]) -> Option<u32> {
 
 /// Returns the subnet that the keys of a u32 filter match, and whether it is compared with the source or the
 /// destination of packets.
-fn subnet(protocol: u16, keys: &[(u32, u32, u32)]) -> Option<(IpNet, PacketAddress)> {
-    let first = keys.first()?.2;
+fn subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)> {
+    let first = keys.first()?.offset;
     let (matched, begin, words) = match (protocol, first) {
         (ETH_P_IP, 12) => (PacketAddress::Source, 12, 1),
         (ETH_P_IP, 16) => (PacketAddress::Destination, 16, 1),
@@ -125,12 +145,13 @@ fn subnet(protocol: u16, keys: &[(u32, u32, u32)]) -> Option<(IpNet, PacketAddre
         (ETH_P_IPV6, 24..40) => (PacketAddress::Destination, 24, 4),
         _ => return None,
     };
-    let (mut mask, mut value) = (0u128, 0u128);
-    for (bits, wanted, offset) in keys {
-        let word = offset.checked_sub(begin)? / 4;
+    let mut mask = 0u128;
+    let mut value = 0u128;
+    for key in keys {
+        let word = key.offset.checked_sub(begin)? / 4;
         let shift = 32 * 3u32.checked_sub(word)?;
-        mask |= u128::from(*bits) << shift;
-        value |= u128::from(*wanted) << shift;
+        mask |= u128::from(key.mask) << shift;
+        value |= u128::from(key.value) << shift;
     }
     let prefix = u8::try_from(mask.leading_ones()).ok().filter(|ones| mask.count_ones() == u32::from(*ones))?;
     if words == 1 {
