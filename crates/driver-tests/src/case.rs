@@ -11,7 +11,7 @@ pub struct Case {
     pub v4: bool,
     /// The container gets an IPv6 address of fd00:1::/64.
     pub v6: bool,
-    /// Only for chained plugins: the container was attached by another plugin than our `bridge`, so the name of the
+    /// Only for chained plugins: the container was attached by a plugin other than cnm's `bridge`, so the name of the
     /// veth's host end cannot be computed from the attachment.
     pub foreign_veth: bool,
 }
@@ -24,5 +24,5 @@ pub const V6: Case = Case { v4: false, v6: true, ..V4 };
 pub const DUAL: Case = Case { v6: true, ..V4 };
 /// The configuration has no IPAM plugin, so the container gets no address.
 pub const L2: Case = Case { v4: false, ..V4 };
-/// The container gets an IPv4 and an IPv6 address, and was attached by another plugin than our `bridge`.
+/// The container gets an IPv4 and an IPv6 address, and was attached by a plugin other than cnm's `bridge`.
 pub const FOREIGN_VETH: Case = Case { foreign_veth: true, ..DUAL };

@@ -12,14 +12,14 @@ use crate::test_host::{TestHost, test_hosts};
 pub struct Tamper<S: TestSetup> {
     /// Describes the change, for messages.
     pub name: &'static str,
-    /// Changes something of the attachment of [`CONTAINER`], which has this result. Returns `false` if the case does
-    /// not have the object.
+    /// Tampers with the attachment of [`CONTAINER`], given its result of ADD. Returns `false` if the test case lacks
+    /// the object to change.
     pub apply: fn(&mut TestHost<S>, &AddResult) -> bool,
-    /// A part of the error.
+    /// A substring of the error that CHECK must return.
     pub error: &'static str,
 }
 
-/// CHECK succeeds after ADD, and returns the right error after each change. It changes nothing itself.
+/// Tests that CHECK succeeds after ADD, returns the expected error after each [`Tamper`], and changes nothing itself.
 ///
 /// # Panics
 /// If CHECK is wrong, or a change applies to none of the cases.

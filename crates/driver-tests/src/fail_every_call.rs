@@ -1,4 +1,4 @@
-//! Lets each call of ADD and DEL fail once.
+//! Tests ADD and DEL with an injected failure at each of their kernel and IPAM calls.
 
 use fake_kernel::Fault;
 
@@ -7,10 +7,10 @@ use crate::request::CONTAINER;
 use crate::setup::TestSetup;
 use crate::test_host::{AttachedHost, ERRNO, attached_hosts};
 
-/// If a call of ADD fails, ADD removes what it has done, and the next ADD succeeds.
+/// Tests that ADD rolls back when any of its kernel or IPAM calls fails, and that the next ADD succeeds.
 ///
 /// # Panics
-/// If that is wrong for a call.
+/// If a failed ADD leaves stale state, or the next ADD fails.
 pub fn add_leaves_nothing_if_a_call_fails<S: TestSetup>() {
     let mut failures = Failures::default();
     for AttachedHost { name, before, after, .. } in attached_hosts::<S>() {
@@ -39,7 +39,7 @@ pub fn add_leaves_nothing_if_a_call_fails<S: TestSetup>() {
 /// If a call of DEL fails, DEL returns an error or has removed everything. The next DEL removes the rest.
 ///
 /// # Panics
-/// If that is wrong for a call.
+/// If a DEL reports success but leaves stale state, or the next DEL fails.
 pub fn del_can_be_repeated_if_a_call_fails<S: TestSetup>() {
     let mut failures = Failures::default();
     for attached in attached_hosts::<S>() {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-/// The failures of a test. They are collected, so that one run shows those of all cases and calls.
+/// Collects the failures of a test, so that one run reports all failing cases and calls.
 ///
 /// `what` describes the situation in each message, for example `v4: ADD, call 7`.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Failures {
         self.0.push(failure);
     }
 
-    /// Ends the test.
+    /// Fails the test if any failure was recorded.
     ///
     /// # Panics
     /// If there are failures. The message has the first 40.

@@ -10,7 +10,8 @@ use crate::test_host::{ERRNO, TestHost};
 
 const CONTAINERS: [&str; 3] = ["one", "two", "three"];
 
-/// A host with the sandboxes of all [`CONTAINERS`], of which some are `attached`. Also returns the results of ADD.
+/// Returns a host with the sandboxes of all [`CONTAINERS`], of which some are `attached`. Also returns the results of
+/// ADD.
 fn host_with<S: TestSetup>(case: &'static Case, attached: &[&str]) -> (TestHost<S>, Vec<AddResult>) {
     let mut host = TestHost::<S>::new(case);
     for container in CONTAINERS {
@@ -23,7 +24,7 @@ fn host_with<S: TestSetup>(case: &'static Case, attached: &[&str]) -> (TestHost<
 /// GC removes invalid attachments and keeps the valid ones. A second GC changes nothing.
 ///
 /// # Panics
-/// If GC fails, or the state is another one than with only the valid attachments.
+/// If GC fails, or the state differs from a host with only the valid attachments.
 pub fn gc_removes_only_invalid_attachments<S: TestSetup>() {
     let mut failures = Failures::default();
     for case in S::CASES {

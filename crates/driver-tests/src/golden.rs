@@ -34,7 +34,7 @@ const CONTAINER_ID: &str = "c0ffee";
 const NETNS: &str = "/run/netns/web1";
 
 /// Compares the descriptions of a driver with the files in `directory`, and checks its list of keys. `host` answers the
-/// driver's questions about interfaces and routes.
+/// driver's queries about interfaces and routes.
 ///
 /// # Panics
 /// If a description differs, or there are less than `min_cases`.
@@ -127,7 +127,7 @@ fn compare(directory: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Resul
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// What a driver describes for a case, with one line for each resource.
+/// Returns what a driver describes for a case, with one line for each resource.
 fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cni::Error> {
     let overlay_agent = |_: &str| fs::read_to_string(case.join("overlay-agent.json")).or_else(|_| answer_of_agent());
     let context = Context { overlay_agent: &overlay_agent, ..context(host) };
@@ -156,7 +156,7 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     Ok(text)
 }
 
-/// What a chained plugin describes for a case, with one line for each resource.
+/// Returns what a chained plugin describes for a case, with one line for each resource.
 fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni::Error> {
     let request = request(case, Command::Add);
     let prev_result = request.prev_result()?.unwrap_or_default();
@@ -177,8 +177,8 @@ fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni::Error
     Ok(text)
 }
 
-/// A host after ADD of the previous plugins: it has the interface that the file `device` names, and routes by it to the
-/// addresses of `prev_result`. It has the gateway addresses that are in the container's subnets.
+/// Returns a host after ADD of the previous plugins: it has the interface that the file `device` names, and routes by
+/// it to the addresses of `prev_result`. It has the gateway addresses that are in the container's subnets.
 fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKernel {
     let device = fs::read_to_string(case.join("device")).unwrap_or_else(|_| "cni0".to_owned());
     let mut kernel = FakeKernel::without_sandbox();
@@ -194,7 +194,7 @@ fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKern
         Some(Change::AddAddress(LinkName::Index(link), Address::new(net, true)))
     };
     let gateways: Vec<_> = prev_result.ips.iter().filter_map(gateway).collect();
-    // Fails for the second address of a subnet, because it has the same gateway.
+    // Ignore EEXIST: two addresses of one subnet have the same gateway.
     let _ = kernel.apply(Netns::Host, &gateways);
     kernel
 }
@@ -203,13 +203,13 @@ fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKern
 fn write_section<T: Debug>(text: &mut String, title: &str, resources: &[T]) {
     writeln!(text, "{title}").unwrap();
     for resource in resources {
-        // Few routes and links have these fields.
+        // Omit rarely used fields while they have their default values, to keep the golden files short.
         let line = format!("{resource:?}").replace(" onlink: false,", "").replace(" source: None, link", " link");
         writeln!(text, "  {}", line.replace(" nf_call_iptables: false,", "")).unwrap();
     }
 }
 
-/// The request of a runtime with the configuration of a case.
+/// Returns the request of a runtime with the configuration of a case.
 fn request(case: &Path, command: Command) -> Request {
     let stdin = fs::read(case.join("conf.json")).unwrap();
     let args = fs::read_to_string(case.join("args")).unwrap_or_default().trim_end().to_owned();

@@ -1,8 +1,8 @@
 //! Runs two operations of a plugin at the same time, as two processes on one host.
 //!
 //! Only one process runs at a time. It stops before its next call of the kernel when the schedule says so, and the
-//! other one continues. All schedules with up to two changes are tried. A process that waits for the host lock lets the
-//! other one run.
+//! other process continues. All schedules with up to two context switches are tried. A process that waits for the host
+//! lock lets the other process run.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
@@ -35,13 +35,13 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether the container is attached before.
+    /// Whether the container must be attached before the operation.
     const fn needs_attachment(self) -> bool {
         matches!(self, Self::Del | Self::Repair)
     }
 }
 
-/// The containers of the two processes, and the last parts of their addresses.
+/// The containers of the two processes, and the last octets of their addresses.
 const CONTAINERS: [(&str, u8); 2] = [("one", 2), ("two", 3)];
 
 const NO_ADDRESS: &str = "no address left";
@@ -56,7 +56,7 @@ struct SchedulerState {
     /// The kernel, while no process uses it.
     kernel: FakeKernel,
     running: usize,
-    /// After how many calls the other process continues, for each change.
+    /// For each context switch, the number of calls that the running process makes before it.
     schedule: VecDeque<usize>,
     ended: [bool; 2],
     /// How each process holds the host lock.
@@ -64,7 +64,7 @@ struct SchedulerState {
 }
 
 impl SchedulerState {
-    /// Counts a call of the running process, and lets the other one continue if it is time.
+    /// Counts a call of the running process, and switches to the other process if the schedule says so.
     fn count_call(&mut self) {
         let other = 1 - self.running;
         let Some(left) = self.schedule.front_mut() else { return };
@@ -97,7 +97,7 @@ impl KernelAccess {
         if self.has_kernel {
             std::mem::swap(&mut state.kernel, kernel);
             state.count_call();
-            // Otherwise the other thread would wake up at each call, only to wait again.
+            // Notify only on a switch. Otherwise the other thread would wake up at each call, only to wait again.
             if state.running != self.id {
                 changed.notify_all();
             }
@@ -130,7 +130,7 @@ impl KernelAccess {
 }
 
 impl Scheduler {
-    /// Takes the kernel back from a process that has ended, and lets the other one continue.
+    /// Takes the kernel back from a process that has ended, and lets the other process continue.
     fn end(&self, id: usize, kernel: &mut FakeKernel) {
         let mut state = self.state.lock().unwrap();
         std::mem::swap(&mut state.kernel, kernel);
@@ -191,7 +191,7 @@ impl<P: TestedPlugin> Process<P> {
         let Self { id, sandbox, .. } = *self;
         let mut access = KernelAccess { id, sandbox, scheduler: Arc::clone(scheduler), has_kernel: false };
         let faults = Faults::new(Fault::Never);
-        // The empty kernel also chooses MAC addresses. Those of the two processes must differ.
+        // The empty kernel also chooses MAC addresses. Give each process a different sequence.
         let mut empty = FakeKernel::without_sandbox().with_macs_from(if id == 0 { 1 << 16 } else { 2 << 16 });
         // `Kernel::has_sandbox` is also called between calls that change something, so it may ask the empty kernel.
         empty.add_sandbox();
@@ -322,7 +322,7 @@ impl<S: TestSetup> Scenario<S> {
 }
 
 /// Runs two operations at the same time, with all schedules, for the cases with these names. Afterwards CHECK must
-/// succeed for containers that are attached. If there is none, nothing may be left.
+/// succeed for containers that are attached. If no container is attached, no state may remain.
 ///
 /// # Panics
 /// If an operation fails, CHECK fails, or something is left.

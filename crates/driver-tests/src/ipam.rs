@@ -1,4 +1,4 @@
-//! A fake IPAM plugin. Its calls fail like those of the kernel.
+//! A fake IPAM plugin, into whose calls failures can be injected as into the kernel's calls.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use model::KernelError;
 
 use crate::case::Case;
 
-/// The reserved addresses: the last part of the address by container id.
+/// The reserved addresses: the last octet of the address by container id.
 pub(crate) type Leases = RefCell<BTreeMap<String, u8>>;
 
 /// The IPAM plugin for one request. It counts its calls together with the kernel's.
@@ -18,20 +18,20 @@ pub(crate) struct FakeIpam<'a> {
     pub(crate) case: &'static Case,
     pub(crate) leases: &'a Leases,
     pub(crate) container: &'a str,
-    /// The last part of the addresses in the result of ADD, if the container is attached.
+    /// The last octet of the addresses in the result of ADD, if the container is attached.
     pub(crate) recorded: Option<u8>,
     pub(crate) faults: Faults,
 }
 
 impl FakeIpam<'_> {
-    /// Records a call and runs it, unless it has to fail.
+    /// Records a call and runs it, unless a failure is injected.
     fn call<T>(&self, command: &str, run: impl FnOnce() -> T) -> Result<T, Error> {
         let to_cni = |error: KernelError| Error::internal(error.to_string());
         self.faults.call(format!("IPAM {command}"), || Ok(run())).map_err(to_cni)
     }
 }
 
-/// The result of an IPAM plugin, with addresses that end with `number`.
+/// Returns the result of an IPAM plugin, with addresses that end with `number`.
 pub(crate) fn lease(case: &Case, number: u8) -> AddResult {
     let ip = |address: String, gateway: &str| Ip {
         address: address.parse().unwrap(),

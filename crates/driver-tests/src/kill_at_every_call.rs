@@ -10,7 +10,8 @@ use crate::setup::TestSetup;
 use crate::test_host::{AttachedHost, DelInput, ERRNO, TestHost, attached_hosts};
 
 /// Checks on copies of a host that each of these operations restores the state `before` ADD: DEL with and without
-/// `CNI_NETNS`, GC, and DEL after the sandbox was deleted. `prev_results` are those that the runtime may give to DEL.
+/// `CNI_NETNS`, GC, and DEL after the sandbox was deleted. `prev_results` are the prevResults that the runtime may give
+/// to DEL.
 fn expect_clean_up<S: TestSetup>(
     failures: &mut Failures,
     what: &str,
@@ -59,7 +60,7 @@ fn add_with_fault_at_every_call<S: TestSetup>(fault: impl Fn(usize) -> Fault) {
                 killed.is_err() || !matches!(fault, Fault::KilledAfter { .. }),
                 "{what}: the process was not killed"
             );
-            // After a failed ADD, only a chained plugin can get a prevResult: that of the plugins before it.
+            // After a failed ADD, only a chained plugin can get a prevResult: the result of the plugins before it.
             let prev_results = if S::Plugin::IS_DRIVER { vec![None] } else { vec![None, Some(&result)] };
             expect_clean_up(&mut failures, &what, &host, &before, &prev_results);
             failures.expect_ok(&what, host.del(CONTAINER, DelInput::WITHOUT_PREV_RESULT, Fault::Never).result);

@@ -66,7 +66,7 @@ pub use request::{CONTAINER, context, owner, request};
 pub use setup::TestSetup;
 pub use test_host::{DelInput, Outcome, TestHost, link_named, test_hosts};
 
-/// Creates a test for each of these functions, with the same name.
+/// Creates a `#[test]` for each listed function of this crate, with the function's name.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! tests {
@@ -99,7 +99,8 @@ macro_rules! concurrent_tests {
     };
 }
 
-/// Creates the tests that drivers and chained plugins have in common, and those for more pairs of operations.
+/// Creates the tests that drivers and chained plugins have in common, and tests for the additional pairs of concurrent
+/// operations in `$pairs`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! common_tests {

@@ -1,4 +1,4 @@
-//! One interface for the tests to drivers and chained plugins.
+//! A common interface through which the tests call drivers and chained plugins.
 
 use std::fmt::Debug;
 use std::ops::Deref;
@@ -32,16 +32,13 @@ impl Call<'_> {
 pub trait TestedPlugin: Debug + Clone + Sync + Sized {
     /// The `type` in the configuration.
     const TYPE: &'static str;
-    /// Whether it is a driver: the first plugin of a list, which calls the IPAM plugin.
+    /// Whether the plugin is a driver: the first plugin of a list, which calls the IPAM plugin.
     const IS_DRIVER: bool;
 
     /// Parses the configuration of a request.
-    ///
-    /// # Errors
-    /// The plugin rejects the configuration.
     fn parse(request: Request, context: &Context<'_>) -> Result<Self, Error>;
 
-    /// Whether it calls an IPAM plugin.
+    /// Whether the plugin calls an IPAM plugin.
     fn uses_ipam(&self) -> bool;
 
     /// Does what the previous plugins of the list do in ADD, and returns their result. The container's sandbox is
@@ -49,33 +46,18 @@ pub trait TestedPlugin: Debug + Clone + Sync + Sized {
     fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, owner: &Owner, number: u8) -> AddResult;
 
     /// Runs ADD.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     fn add(&self, call: Call<'_>, prev_result: AddResult) -> Result<AddResult, Error>;
 
     /// Runs DEL. Some runtimes send no prevResult.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     fn del(&self, call: Call<'_>, prev_result: Option<&AddResult>) -> Result<(), Error>;
 
     /// Runs CHECK.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     fn check(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error>;
 
     /// Runs REPAIR.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error>;
 
     /// Runs GC.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     fn gc(&self, call: Call<'_>, valid: &[Attachment]) -> Result<(), Error>;
 }
 
@@ -150,7 +132,7 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
 
     fn parse(mut request: Request, context: &Context<'_>) -> Result<Self, Error> {
         if request.command == Command::Add {
-            // For ADD, `tuning` reads the list of allowed sysctls from a file of the real host.
+            // Parse as for CHECK: for ADD, `tuning` would read its sysctl allow-list from the real host.
             request.command = Command::Check;
         }
         C::parse(&request, context).map(Self)
@@ -162,7 +144,7 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
 
     fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, owner: &Owner, number: u8) -> AddResult {
         let host_end = if case.foreign_veth { format!("veth1a2b3c{number:02x}") } else { owner.host_link() };
-        // Fails for the second container, because the bridge exists.
+        // Ignore EEXIST: an earlier container may have created the bridge.
         let _ = kernel.create(&LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false }));
         let mac = |side| Some(Mac([2, 0, 0, 0, side, number]));
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: mac(1) };

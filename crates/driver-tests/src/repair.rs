@@ -42,7 +42,7 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
             if failures.expect_ok(&what, outcome.result).is_none() {
                 continue;
             }
-            // The calls are the same with a neighbour.
+            // Inject faults only on the host without a second container: REPAIR makes the same calls on both hosts.
             let calls = if attached.after.neighbours().is_empty() { outcome.faults.calls().len() } else { 0 };
             let calls = 1..=calls;
             let faults = calls.flat_map(|call| [Fault::KilledAfter { call }, Fault::Refused { call, errno: ERRNO }]);
@@ -55,7 +55,7 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
                 }
                 failures.expect_ok(&format!("{what}: CHECK"), host.check(CONTAINER, result));
                 if fault == Fault::Never {
-                    // Without the bridge: another program may have replaced it.
+                    // Do not compare the bridge: the tamper may have replaced it.
                     failures.expect_same_state(&what, &attached.after.removable_state(), &state_of(&host));
                 }
                 let input = DelInput { netns: true, prev_result: Some(result) };
@@ -71,7 +71,7 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
     failures.assert_none();
 }
 
-/// The state that DEL removes, without the note in aliases that another program has replaced the bridge.
+/// Returns the state that DEL removes, without the note in aliases that another program has replaced the bridge.
 fn state_of<S: TestSetup>(host: &TestHost<S>) -> Vec<String> {
     host.removable_state().iter().map(|line| line.replace("foreign:cni0 ", "")).collect()
 }

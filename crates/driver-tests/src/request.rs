@@ -23,7 +23,7 @@ pub(crate) fn netns_path(container: &str) -> String {
     format!("/run/netns/{container}")
 }
 
-/// A request for a container, with the configuration in `stdin`.
+/// Returns a request for a container, with the configuration in `stdin`.
 pub fn request(command: Command, container: &str, stdin: Vec<u8>) -> Request {
     Request {
         command,
@@ -40,12 +40,12 @@ pub fn request(command: Command, container: &str, stdin: Vec<u8>) -> Request {
     }
 }
 
-/// The answer of `overlay-agent` to a valid definition.
+/// Returns the response of `overlay-agent` to a valid definition.
 pub(crate) fn answer_of_agent() -> io::Result<String> {
     Ok(format!("{{\"firewallLayout\":{FIREWALL_LAYOUT}}}"))
 }
 
-/// What a plugin can ask while it reads its configuration. `overlay-agent` has no objections.
+/// Returns a [`Context`] for parsing configurations, in which `overlay-agent` accepts every overlay.
 pub fn context(host: &dyn Host) -> Context<'_> {
     Context {
         preferred_backend: &|| Backend::Nftables,

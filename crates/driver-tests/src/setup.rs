@@ -8,7 +8,7 @@ use fake_kernel::FakeKernel;
 use crate::case::Case;
 use crate::plugin::TestedPlugin;
 
-/// Describes how a plugin is tested, and where it differs from the others.
+/// Describes how a plugin is tested, and where it differs from other plugins.
 pub trait TestSetup: Debug + Clone + Sync + 'static {
     /// The plugin: [`TestedDriver`](crate::TestedDriver) or [`TestedChainedPlugin`](crate::TestedChainedPlugin) of its
     /// type.
@@ -21,12 +21,12 @@ pub trait TestSetup: Debug + Clone + Sync + 'static {
     /// Creates what the configurations need on the host, for example the master of a macvlan.
     fn prepare_host(_kernel: &mut FakeKernel) {}
 
-    /// Creates more of what the previous plugins of a chain create in the selected sandbox. `prev_result` is their
-    /// result.
+    /// Adds objects to the selected sandbox that earlier plugins of the chain would have created. `prev_result` is
+    /// their result.
     fn prepare_sandbox(_kernel: &mut FakeKernel, _prev_result: &AddResult) {}
 
-    /// The member that the configuration of each container has in addition, usually `runtimeConfig`. The `number` is
-    /// unique for each container. DEL gets it only together with prevResult.
+    /// Returns an additional JSON member for a container's configuration, usually `runtimeConfig`. The `number` is
+    /// unique for each container. DEL gets the member only together with prevResult.
     fn runtime_config(_number: u8) -> String {
         String::new()
     }

@@ -36,13 +36,13 @@ pub struct TestHost<S: TestSetup> {
 /// A container, as the runtime knows it.
 #[derive(Debug, Clone)]
 struct Container {
-    /// Last part of its addresses.
+    /// The last octet of the container's addresses.
     number: u8,
-    /// `None` if it was deleted.
+    /// The container's sandbox, or `None` after it was deleted.
     sandbox: Option<SandboxId>,
-    /// The result of the plugins before the tested one.
+    /// The result of the plugins before the tested plugin.
     prev_result: AddResult,
-    /// The result of ADD, if it is attached.
+    /// The result of ADD, if the container is attached.
     result: Option<AddResult>,
 }
 
@@ -55,12 +55,12 @@ pub struct Outcome<T> {
     pub faults: Faults,
 }
 
-/// What the runtime gives to DEL. Both are optional in the CNI specification.
+/// The optional inputs of DEL: `CNI_NETNS` and `prevResult`.
 #[derive(Debug, Clone, Copy)]
 pub struct DelInput<'a> {
     /// Whether `CNI_NETNS` is set.
     pub netns: bool,
-    /// `prevResult` of the configuration. If it is there, `runtimeConfig` is, too.
+    /// `prevResult` of the configuration. `runtimeConfig` is sent only together with it.
     pub prev_result: Option<&'a AddResult>,
 }
 
@@ -81,19 +81,19 @@ pub fn link_named(name: &str) -> LinkName {
 }
 
 impl<S: TestSetup> TestHost<S> {
-    /// A host without containers.
+    /// Returns a host without containers.
     pub fn new(case: &'static Case) -> Self {
         let mut kernel = FakeKernel::without_sandbox().with_vlan_filtering();
         S::prepare_host(&mut kernel);
         Self { case, kernel, containers: BTreeMap::new(), leases: Leases::default(), setup: PhantomData }
     }
 
-    /// A host without containers, for the case with this name.
+    /// Returns a host without containers, for the case with this name.
     pub fn for_case(name: &str) -> Self {
         Self::new(S::CASES.iter().find(|case| case.name == name).unwrap())
     }
 
-    /// This host with another container that is attached to the network.
+    /// Returns this host with another container that is attached to the network.
     fn with_neighbour(mut self) -> Self {
         self.add_sandbox(NEIGHBOUR);
         let result = self.add(NEIGHBOUR, Fault::Never).result;
@@ -101,7 +101,7 @@ impl<S: TestSetup> TestHost<S> {
         self
     }
 
-    /// The containers that are attached, except [`CONTAINER`].
+    /// Returns the containers that are attached, except [`CONTAINER`].
     pub(crate) fn neighbours(&self) -> &'static [&'static str] {
         if self.containers.contains_key(NEIGHBOUR) { &[NEIGHBOUR] } else { &[] }
     }
@@ -116,13 +116,13 @@ impl<S: TestSetup> TestHost<S> {
         self.case.keys.contains(text)
     }
 
-    /// This host after the configuration of the network was changed.
+    /// Returns this host after the configuration of the network was changed.
     #[must_use]
     pub fn with_case(self, case: &'static Case) -> Self {
         Self { case, ..self }
     }
 
-    /// Creates the sandbox of a container, and runs ADD of the plugins before the tested one.
+    /// Creates the sandbox of a container, and runs ADD of the plugins before the tested plugin.
     pub fn add_sandbox(&mut self, container: &str) -> SandboxId {
         let sandbox = self.kernel.add_sandbox();
         let number = u8::try_from(self.containers.len()).unwrap() + 2;
@@ -133,12 +133,12 @@ impl<S: TestSetup> TestHost<S> {
         sandbox
     }
 
-    /// The result of the plugins before the tested one.
+    /// Returns the result of the plugins before the tested plugin.
     pub fn prev_result(&self, container: &str) -> AddResult {
         self.containers[container].prev_result.clone()
     }
 
-    /// The result of ADD for an attached container.
+    /// Returns the result of ADD for an attached container.
     pub(crate) fn result(&self, container: &str) -> AddResult {
         self.containers[container].result.clone().unwrap()
     }
@@ -153,12 +153,13 @@ impl<S: TestSetup> TestHost<S> {
         self.leases.borrow_mut().remove(container).is_some()
     }
 
-    /// Makes the sandbox of a container that of [`TestHost::kernel`].
+    /// Selects a container's sandbox for the next calls of [`TestHost::kernel`].
     pub fn select_sandbox(&mut self, container: &str) {
         self.kernel.select_sandbox(self.containers.get(container).and_then(|one| one.sandbox));
     }
 
-    /// Applies a change as another program would. The sandbox is that of [`CONTAINER`]. Returns whether it succeeded.
+    /// Applies a change as another program would, on the host or in [`CONTAINER`]'s sandbox. Returns whether it
+    /// succeeded.
     pub fn change(&mut self, netns: Netns, change: Change) -> bool {
         self.select_sandbox(CONTAINER);
         self.kernel.apply(netns, &[change]).remove(0).is_ok()
@@ -182,7 +183,7 @@ impl<S: TestSetup> TestHost<S> {
         }
     }
 
-    /// The plugin, after it has parsed the configuration for a command.
+    /// Parses the configuration for a command, and returns the plugin.
     pub fn plugin(&mut self, command: Command, container: &str, with_runtime_config: bool) -> S::Plugin {
         let container_known = self.containers.get(container).filter(|_| with_runtime_config);
         let runtime_config = container_known.map(|one| S::runtime_config(one.number)).unwrap_or_default();
@@ -192,7 +193,7 @@ impl<S: TestSetup> TestHost<S> {
         plugin.unwrap_or_else(|error| panic!("{}: {error}", self.case.name))
     }
 
-    /// The JSON that a runtime sends to the plugin.
+    /// Returns the JSON that a runtime sends to the plugin.
     fn configuration(&self, runtime_config: &str) -> String {
         let Case { keys, v4, v6, .. } = self.case;
         let ipam = if S::Plugin::IS_DRIVER && (*v4 || *v6) { r#""ipam": {"type": "fake"}"# } else { "" };
@@ -245,9 +246,6 @@ impl<S: TestSetup> TestHost<S> {
     }
 
     /// Runs CHECK for a container. `prev_result` is the result of ADD.
-    ///
-    /// # Errors
-    /// Those of the plugin.
     pub fn check(&mut self, container: &str, prev_result: &AddResult) -> Result<(), Error> {
         let plugin = self.plugin(Command::Check, container, true);
         self.call(&plugin, container, true, Fault::Never, |plugin, call| plugin.check(call, prev_result)).result
@@ -268,21 +266,21 @@ impl<S: TestSetup> TestHost<S> {
         self.call(&plugin, "", false, fault, |plugin, call| plugin.gc(call, &valid))
     }
 
-    /// The state of the kernel and the IPAM plugin, with one line for each object.
+    /// Returns the state of the kernel and the IPAM plugin, with one line for each object.
     pub fn state(&self) -> Vec<String> {
         let leases = self.leases.borrow();
         let leases = leases.iter().map(|(container, number)| format!("lease {number} of {container}"));
         self.kernel.snapshot().lines().map(str::to_owned).chain(leases).collect()
     }
 
-    /// The state without the lines that may remain after DEL ([`TestSetup::may_remain`]).
+    /// Returns the state without the lines that may remain after DEL ([`TestSetup::may_remain`]).
     pub fn removable_state(&self) -> Vec<String> {
         self.state().into_iter().filter(|line| !S::may_remain(self.case, line)).collect()
     }
 }
 
-/// Two hosts for each case, before ADD of [`CONTAINER`]: one without other containers, and one with a neighbour. The
-/// text describes the host, for messages.
+/// Returns two hosts for each case, before ADD of [`CONTAINER`]: one without other containers, and one with a
+/// neighbour. The string describes the host, for messages.
 pub fn test_hosts<S: TestSetup>() -> impl Iterator<Item = (String, TestHost<S>)> {
     S::CASES.iter().flat_map(|case| {
         let hosts = [

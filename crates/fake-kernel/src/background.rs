@@ -1,7 +1,7 @@
 //! What the kernel does after a change of a link: it updates carriers, and starts and stops IPv6.
 //!
-//! Linux does a part of this in the background (link watch, duplicate address detection), within milliseconds. Here it
-//! is done before the request returns.
+//! Linux does a part of this in the background (link watch, duplicate address detection), within milliseconds. The fake
+//! kernel does all of it before the request returns.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -31,8 +31,8 @@ impl KernelState {
             })
     }
 
-    /// The operational state (`IFLA_OPERSTATE`). Linux sometimes returns lowerlayerdown (3) instead of down (2),
-    /// depending on the indexes of the links.
+    /// Returns the operational state (`IFLA_OPERSTATE`). Linux sometimes returns lowerlayerdown (3) instead of down
+    /// (2), depending on the indexes of the links.
     pub(crate) fn operstate(&self, device: &Device) -> u8 {
         if !device.up {
             return IF_OPER_DOWN;

@@ -8,7 +8,7 @@ use crate::refusal::Refusal;
 use crate::{EINVAL, ENETDOWN, ENODEV, EOPNOTSUPP};
 
 impl KernelState {
-    /// The bridge port that a request names.
+    /// Returns the bridge port that a request names.
     fn port(&mut self, ns: NsId, name: &LinkName) -> Result<&mut Port, Refusal> {
         let index = self.namespaces.get(&ns).and_then(|namespace| namespace.find(name)).ok_or((ENODEV, ""))?;
         self.device_mut(ns, index).and_then(|device| device.port.as_mut()).ok_or((EOPNOTSUPP, ""))

@@ -40,11 +40,12 @@ pub(crate) struct Port {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AddressV4 {
     pub(crate) net: Ipv4Net,
-    /// An earlier address has the same subnet (`IFA_F_SECONDARY`). If that is deleted, this one is deleted, too.
+    /// An earlier address has the same subnet (`IFA_F_SECONDARY`). A secondary address is deleted with its primary
+    /// address.
     pub(crate) secondary: bool,
     /// `IFA_F_NOPREFIXROUTE`.
     pub(crate) noprefixroute: bool,
-    /// The event that added the address.
+    /// When the address was added, on the namespace's event counter.
     pub(crate) added_at: u32,
 }
 
@@ -57,7 +58,7 @@ pub(crate) struct AddressV6 {
     pub(crate) noprefixroute: bool,
     /// The address can be used: duplicate address detection has ended, or was not needed.
     pub(crate) local: bool,
-    /// The event that added the address.
+    /// When the address was added, on the namespace's event counter.
     pub(crate) added_at: u32,
 }
 
@@ -72,7 +73,7 @@ impl AddressV6 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) name: String,
-    /// Whether it is `lo`.
+    /// Whether the link is `lo`.
     pub(crate) is_loopback: bool,
     pub(crate) kind: LinkKind,
     /// The other end of a veth pair: namespace and index.
@@ -85,7 +86,7 @@ pub(crate) struct Device {
     pub(crate) mtu: u32,
     pub(crate) group: u32,
     pub(crate) up: bool,
-    /// The event that last brought it up.
+    /// When the link last came up, on the namespace's event counter.
     pub(crate) up_since: u32,
     pub(crate) promisc: bool,
     pub(crate) nf_call_iptables: bool,
@@ -98,7 +99,7 @@ pub(crate) struct Device {
     pub(crate) v6: Vec<AddressV6>,
     /// IPv6 was configured after the link came up and had a carrier (`IF_READY`).
     pub(crate) v6_ready: bool,
-    /// Static entries for this port in its own forwarding table and in that of its bridge.
+    /// Static entries for this port in its own forwarding table and in its bridge's table.
     pub(crate) fdb: Vec<FdbEntry>,
     /// Permanent neighbours.
     pub(crate) neighbours: BTreeMap<IpAddr, Mac>,
@@ -135,17 +136,17 @@ impl Device {
         }
     }
 
-    /// Whether it is `lo` or a network card. They cannot be deleted.
+    /// Whether the link is `lo` or a network card. They cannot be deleted.
     pub(crate) fn is_hardware_or_lo(&self) -> bool {
         self.kind == LinkKind::default()
     }
 
-    /// Whether it is a network card.
+    /// Whether the link is a network card.
     pub(crate) fn is_card(&self) -> bool {
         self.is_hardware_or_lo() && !self.is_loopback
     }
 
-    /// Index of the bridge that it is a port of, 0 for none.
+    /// Index of the bridge that the link is a port of, 0 for none.
     pub(crate) fn master(&self) -> u32 {
         self.port.as_ref().map_or(0, |port| port.master)
     }
@@ -155,7 +156,7 @@ impl Device {
         self.mtu >= IPV6_MIN_MTU
     }
 
-    /// Its addresses, without IPv6 link-local ones.
+    /// Returns the link's addresses, except for IPv6 link-local addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpNet> {
         let v4 = self.v4.iter().map(|address| IpNet::V4(address.net));
         v4.chain(self.v6.iter().filter(|address| !address.is_link_local()).map(|address| IpNet::V6(address.net)))

@@ -25,7 +25,7 @@ impl FakeDnsServer {
         self.is_missing = true;
     }
 
-    /// One line for each entry, and one for the server, for a snapshot.
+    /// Returns one line for each entry, and one for the server, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let entries = self.entries.values().map(|entry| {
             let DnsEntry { owner, names, addresses, servers, forward, internal, .. } = entry;
@@ -50,7 +50,7 @@ impl DnsServer for FakeDnsServer {
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
         let tag = entry.owner.tag().to_string();
-        // What REPAIR does not know stays.
+        // Keep the stored upstream servers if the new entry does not specify them, as in a REPAIR.
         let known = self.entries.get(&tag).and_then(|entry| entry.forward.clone());
         let forward = Some(entry.forward.clone().or(known).unwrap_or_default());
         self.entries.insert(tag, DnsEntry { forward, ..entry.clone() });

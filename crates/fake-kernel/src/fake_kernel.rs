@@ -44,7 +44,7 @@ impl KernelState {
         self.namespaces.get_mut(&ns)?.devices.get_mut(&index)
     }
 
-    /// The next MAC address of a fixed sequence.
+    /// Returns the next MAC address of a fixed sequence.
     pub(crate) fn random_mac(&mut self) -> Mac {
         self.next_mac += 1;
         let [a, b, c, d] = self.next_mac.to_be_bytes();
@@ -54,7 +54,7 @@ impl KernelState {
     }
 }
 
-/// A kernel in memory with one host and any number of sandboxes. Calls that need a sandbox use the selected one.
+/// A kernel in memory with one host and any number of sandboxes. Calls that need a sandbox use the selected sandbox.
 #[derive(Debug, Clone)]
 pub struct FakeKernel {
     pub(crate) state: KernelState,
@@ -72,7 +72,7 @@ impl Default for FakeKernel {
 }
 
 impl FakeKernel {
-    /// A host and one sandbox, which is selected. Each has only `lo`, which is down.
+    /// Creates a kernel with a host and one sandbox, which is selected. Each has only `lo`, which is down.
     #[must_use]
     pub fn new() -> Self {
         let mut memory = Self::without_sandbox();
@@ -80,7 +80,7 @@ impl FakeKernel {
         memory
     }
 
-    /// A host without a sandbox.
+    /// Creates a kernel with a host and no sandbox.
     #[must_use]
     pub fn without_sandbox() -> Self {
         let state = KernelState {
@@ -102,14 +102,14 @@ impl FakeKernel {
         }
     }
 
-    /// The same kernel with `CONFIG_BRIDGE_VLAN_FILTERING`.
+    /// Returns the same kernel with `CONFIG_BRIDGE_VLAN_FILTERING`.
     #[must_use]
     pub fn with_vlan_filtering(mut self) -> Self {
         self.state.vlan_filtering = true;
         self
     }
 
-    /// This kernel as if it were older than 6.15: a new link in a sandbox cannot have a name that a link in its
+    /// Returns this kernel as if it were older than 6.15: a new link in a sandbox cannot have a name that a link in its
     /// parent's namespace has, unless it is created with a temporary name.
     #[must_use]
     pub fn before_6_15(mut self) -> Self {
@@ -117,28 +117,28 @@ impl FakeKernel {
         self
     }
 
-    /// Selects the sequence of MAC addresses for new links. Each `number` has its own.
+    /// Starts the sequence of generated MAC addresses after `number`.
     #[must_use]
     pub fn with_macs_from(mut self, number: u32) -> Self {
         self.state.next_mac = number;
         self
     }
 
-    /// This kernel without a kind of links, for example `vlan` if it has no `CONFIG_VLAN_8021Q`.
+    /// Returns this kernel without a kind of links, for example `vlan` if it has no `CONFIG_VLAN_8021Q`.
     #[must_use]
     pub fn without_kind(mut self, kind: &'static str) -> Self {
         self.state.missing_kinds.insert(kind);
         self
     }
 
-    /// This kernel without a feature for traffic shaping.
+    /// Returns this kernel without a feature for traffic shaping.
     #[must_use]
     pub fn without_feature(mut self, feature: KernelFeature) -> Self {
         self.state.missing_features.insert(feature);
         if feature == KernelFeature::Ifb { self.without_kind(feature.module()) } else { self }
     }
 
-    /// This kernel without a firewall backend.
+    /// Returns this kernel without a firewall backend.
     #[must_use]
     pub fn without_backend(mut self, backend: Backend) -> Self {
         self.firewall.remove_backend(backend);
@@ -172,7 +172,7 @@ impl FakeKernel {
         while let Some(index) =
             self.state.namespaces.get(&ns).and_then(|namespace| namespace.devices.keys().max().copied())
         {
-            // The name stays if the host does not have it.
+            // A network card keeps its name unless a host link has that name.
             let name = self.state.device(ns, index).filter(|device| device.is_card()).map(|device| device.name.clone());
             let returned = name.is_some_and(|name| {
                 [name, format!("dev{ns}")].iter().any(|name| self.state.move_link(ns, index, HOST, name).is_ok())
@@ -199,8 +199,8 @@ impl FakeKernel {
         }
     }
 
-    /// Replaces the queueing disciplines of a link of the host, also by some that [`QdiscChange`](model::QdiscChange)
-    /// cannot create.
+    /// Replaces the queueing disciplines of a link of the host. Also accepts qdiscs that
+    /// [`QdiscChange`](model::QdiscChange) cannot create.
     pub fn set_qdiscs(&mut self, link: u32, qdiscs: Qdiscs) {
         if let Some(device) = self.state.device_mut(HOST, link) {
             device.qdiscs = qdiscs;
@@ -213,17 +213,17 @@ impl FakeKernel {
         &self.firewall
     }
 
-    /// The firewall's rules, to change them.
+    /// Returns the firewall's rules, so that a test can change them.
     pub const fn firewall_state_mut(&mut self) -> &mut FakeFirewall {
         &mut self.firewall
     }
 
-    /// The DNS server, to change it.
+    /// Returns the DNS server, so that a test can change it.
     pub const fn dns_state_mut(&mut self) -> &mut FakeDnsServer {
         &mut self.dns
     }
 
-    /// The network namespace for a call.
+    /// Returns the network namespace for a call.
     pub(crate) fn ns_id(&self, netns: Netns) -> Result<NsId, KernelError> {
         match netns {
             Netns::Host => Ok(HOST),

@@ -1,4 +1,5 @@
-//! [`FaultyKernel`] wraps a kernel and makes one call fail, or all calls from one on. It also records all calls.
+//! [`FaultyKernel`] wraps a kernel and makes one call fail, or every call after a simulated kill. It also records all
+//! calls.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -23,22 +24,22 @@ pub enum Fault {
     Refused {
         /// Number of the call.
         call: usize,
-        /// The error.
+        /// The errno that the call returns.
         errno: i32,
     },
     /// The call succeeds in the kernel, but returns an error.
     AnswerLost {
         /// Number of the call.
         call: usize,
-        /// The error.
+        /// The errno that the call returns.
         errno: i32,
     },
-    /// The process is killed before this call: it and all later ones change nothing.
+    /// The process is killed before this call: this call and all later calls change nothing.
     KilledBefore {
         /// Number of the call.
         call: usize,
     },
-    /// The process is killed after this call: all later ones change nothing.
+    /// The process is killed after this call: all later calls change nothing.
     KilledAfter {
         /// Number of the call.
         call: usize,
@@ -48,7 +49,7 @@ pub enum Fault {
 /// A call that was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Its number, from 1.
+    /// The call's position in the sequence of calls, counted from 1.
     pub number: usize,
     /// Verb and object: `create address 10.1.2.3/24 on eth0 in the sandbox`.
     pub what: String,
@@ -57,11 +58,11 @@ pub struct Call {
 /// What happens with one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
-    /// It is passed on.
+    /// The call runs normally.
     Run,
-    /// It is not passed on, and returns this error.
+    /// The call does not run, and returns this errno.
     Refuse(i32),
-    /// It is passed on, and returns this error.
+    /// The call runs, but returns this errno.
     LoseAnswer(i32),
 }
 
@@ -85,13 +86,13 @@ impl Faults {
         Self(Rc::new(RefCell::new(Record { fault, calls: Vec::new(), failed: None })))
     }
 
-    /// The calls so far, in order.
+    /// Returns the calls so far, in order.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
         self.0.borrow().calls.clone()
     }
 
-    /// The first call that failed. If the process was killed, the call before or after which that happened.
+    /// Returns the first call that failed. If the process was killed, the call before or after which that happened.
     #[must_use]
     pub fn failed(&self) -> Option<Call> {
         self.0.borrow().failed.clone()
@@ -123,7 +124,7 @@ impl Faults {
     /// Records the call `what` and runs `act`, unless the call has to fail.
     ///
     /// # Errors
-    /// The injected error, or that of `act`.
+    /// The injected error, or the error of `act`.
     pub fn call<T>(&self, what: String, act: impl FnOnce() -> Result<T, KernelError>) -> Result<T, KernelError> {
         match self.next_action(&what) {
             Action::Run => act(),
@@ -140,7 +141,7 @@ impl Faults {
 /// the kernel.
 pub type Hook<K> = Box<dyn FnMut(&str, &mut K)>;
 
-/// A kernel that passes all calls on to another one, except those that have to fail.
+/// A wrapper that forwards calls to another kernel, records them, and injects a [`Fault`].
 pub struct FaultyKernel<K> {
     inner: K,
     faults: Faults,

@@ -25,7 +25,7 @@ pub struct FakeFirewall {
     ports: PublishedPorts,
     /// Backends that this host does not have.
     missing: Vec<Backend>,
-    /// The networks whose rules 6580995 or 1d1cf5d has created.
+    /// The networks whose rules 0.1.0-alpha or 0.1.0-beta has created.
     outdated: BTreeSet<String>,
     /// The host lock, if the caller holds it.
     pub(crate) lock: Option<LockMode>,
@@ -33,15 +33,15 @@ pub struct FakeFirewall {
 
 /// How an intent is stored.
 enum Storage<'a> {
-    /// Once for the network, in this form.
+    /// Stored once for the whole network, as the contained intent.
     Network(Intent),
-    /// For the endpoint, by its tag.
+    /// Stored for the endpoint, by its tag.
     Endpoint,
-    /// As an address of the container's iptables chain.
+    /// Stored as an address of the container's iptables chain.
     Container(IpNet),
-    /// In the list of published ports.
+    /// Stored in the list of published ports.
     Ports(&'a Publication),
-    /// Not at all: it needs no rule.
+    /// Not stored, because the intent needs no rule.
     Nothing,
 }
 
@@ -80,7 +80,7 @@ fn storage_of(intent: &Intent) -> Storage<'_> {
     }
 }
 
-/// The plugin that installs an intent.
+/// Returns the plugin that installs an intent.
 const fn plugin_of(intent: &Intent) -> PluginRules {
     match intent {
         Intent::Forward(_) => PluginRules::Firewall,
@@ -143,7 +143,7 @@ impl FakeFirewall {
         *self = Self { missing, lock, ..Self::default() };
     }
 
-    /// Makes the rules of a network those of 6580995 or 1d1cf5d: some may be missing.
+    /// Marks a network's rules as created by 0.1.0-alpha or 0.1.0-beta, so that CHECK accepts missing rules.
     pub fn make_outdated(&mut self, network: &str) {
         self.outdated.insert(network.to_owned());
     }
@@ -178,7 +178,7 @@ impl FakeFirewall {
         }
     }
 
-    /// One line for each intent, for a snapshot.
+    /// Returns one line for each intent, for a snapshot.
     pub(crate) fn lines(&self, mac_text: impl Fn(Mac) -> String) -> impl Iterator<Item = String> {
         let mac_text = Rc::new(mac_text);
         let owned = self.owned.iter().flat_map(move |(tag, intents)| {
@@ -210,7 +210,7 @@ fn add_once(all: &mut Vec<Intent>, intent: &Intent) {
     }
 }
 
-/// The key of a container's iptables chain.
+/// Returns the key of a container's iptables chain.
 fn chain_key(owner: &Owner) -> (String, String) {
     (owner.network.clone(), owner.container.clone())
 }
@@ -285,7 +285,7 @@ impl Firewall for FakeFirewall {
         delete_intents(&mut self.owned, &owner.tag().to_string(), |one| plugin_of(one) == plugin && is_known(one));
         match plugin {
             PluginRules::Driver => {
-                // For both backends, because the configuration may have changed since ADD.
+                // Delete the iptables addresses whatever the configured backend is: it may have changed since ADD.
                 let addresses = known.unwrap_or_default().iter().filter_map(Intent::masqueraded);
                 let addresses: Vec<IpNet> = addresses.map(|(address, _)| address).collect();
                 for family in Family::BOTH {

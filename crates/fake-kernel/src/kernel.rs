@@ -93,7 +93,7 @@ impl FakeKernel {
         self.state.namespaces.get_mut(&ns).map_or(Err((ENODEV, "")), act)
     }
 
-    /// The link as [`Kernel::link`] returns it.
+    /// Converts a device into the [`Link`] that [`Kernel::link`] returns.
     fn describe_link(&self, ns: NsId, index: u32, device: &Device) -> Link {
         let (parent_ns, parent) = device.peer.or(device.parent).map_or((ns, 0), |(ns, index)| (ns, index));
         let namespace = self.state.namespaces.get(&ns);

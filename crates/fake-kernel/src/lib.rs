@@ -3,7 +3,7 @@
 //! [`FakeKernel`] has network namespaces, links, addresses, routes, sysctls and a firewall as plain values. They follow
 //! the rules of Linux 6.18, with the side effects: what the kernel deletes with a link, or when a link goes down. The
 //! test `like_linux` compares it with the real kernel. [`FaultyKernel`] wraps any kernel and makes one call fail, or
-//! all calls from one on.
+//! every call after a simulated kill.
 
 #![forbid(unsafe_code)]
 

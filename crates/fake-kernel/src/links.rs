@@ -14,7 +14,7 @@ const DEFAULT_MTU: u32 = 1500;
 /// `IFALIASZ` without the NUL.
 const ALIAS_LENGTH: usize = 255;
 
-/// The index of the next new link in a namespace.
+/// Returns the index of the next new link in a namespace.
 pub(crate) fn next_index(state: &KernelState, ns: NsId) -> u32 {
     state.namespaces.get(&ns).map_or(0, crate::namespace::Namespace::next_index)
 }
@@ -142,7 +142,7 @@ impl KernelState {
     }
 
     /// Makes a link a port of a bridge or VRF (`IFLA_MASTER`), or of none if `master` is 0. A port of another master
-    /// leaves that first.
+    /// leaves the old master first.
     pub(crate) fn set_master(&mut self, ns: NsId, name: &LinkName, master: u32) -> Result<(), Refusal> {
         let index = self.index_of(ns, name)?;
         let is_master = |device: &Device| device.bridge.is_some() || matches!(device.kind, LinkKind::Vrf { .. });
@@ -264,7 +264,7 @@ impl KernelState {
         if let Some(port) = &removed.port {
             self.ports_changed(ns, port.master);
         }
-        // The kernel deletes VXLAN devices with the link that they send by (`vxlan_handle_lowerdev_unregister`).
+        // The kernel deletes VXLAN devices with their underlay link (`vxlan_handle_lowerdev_unregister`).
         let sends_by_it = |device: &Device| matches!(&device.kind, LinkKind::Vxlan(vxlan) if vxlan.underlay == index);
         let tunnels = self
             .namespaces
@@ -280,12 +280,12 @@ impl KernelState {
         }
     }
 
-    /// The index of the link that a request names, or `ENODEV`.
+    /// Returns the index of the link that a request names, or `ENODEV`.
     pub(crate) fn index_of(&self, ns: NsId, name: &LinkName) -> Result<u32, Refusal> {
         self.namespaces.get(&ns).map_or(Err((ENODEV, "")), |namespace| namespace.index_of(name))
     }
 
-    /// The link that a request names.
+    /// Returns the link that a request names.
     pub(crate) fn device_by_name(&mut self, ns: NsId, name: &LinkName) -> Result<&mut Device, Refusal> {
         let index = self.index_of(ns, name)?;
         self.device_mut(ns, index).ok_or((ENODEV, ""))

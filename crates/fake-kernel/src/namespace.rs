@@ -22,8 +22,8 @@ pub(crate) struct Namespace {
     next_index: u32,
     /// Number of the last event. Addresses and links have the number of the event that added them or brought them up.
     clock: u32,
-    /// Routes that were added by requests, with the kernel's default values filled in. `routing` computes those that
-    /// belong to addresses.
+    /// Routes that were added by requests, with the kernel's default values filled in. `routing` computes the routes
+    /// that belong to addresses.
     pub(crate) routes: Vec<Route>,
     pub(crate) rules: Vec<RoutingRule>,
     /// Rules for packets from one address.
@@ -92,13 +92,13 @@ impl Namespace {
         Ok(())
     }
 
-    /// The number of the next event. If two routes are equal, the order of their events decides.
+    /// Advances the event counter, and returns its value. The counter orders routes that are otherwise equal.
     pub(crate) fn next_event(&mut self) -> u32 {
         self.clock += 1;
         self.clock
     }
 
-    /// The index that the next link gets.
+    /// Returns the index that the next link gets.
     pub(crate) fn next_index(&self) -> u32 {
         self.next_index
     }
@@ -121,12 +121,12 @@ impl Namespace {
         Ok(())
     }
 
-    /// The index of the link with this name.
+    /// Returns the index of the link with this name.
     pub(crate) fn by_name(&self, name: &str) -> Option<u32> {
         self.devices.iter().find(|(_, device)| device.name == name).map(|(index, _)| *index)
     }
 
-    /// The index of the link that a request names. `None` if there is no such link.
+    /// Returns the index of the link that a request names. `None` if there is no such link.
     pub(crate) fn find(&self, name: &LinkName) -> Option<u32> {
         match name {
             LinkName::Index(index) => self.devices.contains_key(index).then_some(*index),
@@ -134,7 +134,7 @@ impl Namespace {
         }
     }
 
-    /// The index of the link that a request names, or `ENODEV`.
+    /// Returns the index of the link that a request names, or `ENODEV`.
     pub(crate) fn index_of(&self, name: &LinkName) -> Result<u32, Refusal> {
         self.find(name).ok_or((ENODEV, ""))
     }
@@ -154,7 +154,7 @@ impl Namespace {
     }
 }
 
-/// The routing rules of a new network namespace.
+/// Returns the routing rules of a new network namespace.
 fn kernel_rules() -> Vec<RoutingRule> {
     let rule = |priority, v6: bool, table| {
         let dst = if v6 { IpNet::V6(Ipv6Net::default()) } else { IpNet::V4(Ipv4Net::default()) };

@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::{EADDRINUSE, EBUSY, EEXIST, EINVAL, ENETDOWN, ENODEV};
 
 impl KernelState {
-    /// The macvlans, ipvlans and VLANs of a parent, in all namespaces: (namespace, index).
+    /// Returns the macvlans, ipvlans and VLANs of a parent, in all namespaces: (namespace, index).
     pub(crate) fn links_with_parent(&self, ns: NsId, index: u32) -> Vec<(NsId, u32)> {
         let mut children = Vec::new();
         for (child_ns, namespace) in &self.namespaces {
@@ -19,8 +19,8 @@ impl KernelState {
         children
     }
 
-    /// The parent that a new link gets if `index` is requested. If that is a macvlan or ipvlan of the same kind, the
-    /// new link gets its parent.
+    /// Returns the actual parent of a new link for which the parent `index` is requested. A macvlan on a macvlan, or an
+    /// ipvlan on an ipvlan, is attached to the underlying link instead.
     fn real_parent(&self, ns: NsId, index: u32, kind: &LinkKind) -> (NsId, u32) {
         let requested = self.device(ns, index).filter(|device| device.kind.name() == kind.name());
         requested
@@ -54,7 +54,7 @@ impl KernelState {
         if spec.mtu.is_some_and(|mtu| mtu > parent_mtu) || (!is_vlan && device.is_loopback) {
             return Err((EINVAL, ""));
         }
-        // The kernel allows one receive handler for a link: that of its bridge, of macvlans or of ipvlans.
+        // A link can have only one receive handler: for a bridge, for macvlans or for ipvlans.
         let uses_handler = |kind: &LinkKind| matches!(kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
         let other_handler = others.iter().any(|other| uses_handler(other) && other.name() != spec.kind.name());
         if !is_vlan && (is_port || other_handler) {

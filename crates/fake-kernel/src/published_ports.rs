@@ -12,12 +12,12 @@ fn key(owner: &Owner, publication: &Publication) -> (bool, String) {
     (publication.backend == Backend::Iptables, owner.tag().to_string())
 }
 
-/// What the kernel stores of a publication.
+/// Returns what the kernel stores of a publication.
 fn stored(publication: &Publication) -> Publication {
     Publication { may_wait: false, ..publication.clone() }
 }
 
-/// The ports of a publication that have the IP version of its target.
+/// Returns the ports of a publication that have the IP version of its target.
 fn ports(publication: &Publication) -> impl Iterator<Item = &PublishedPort> {
     let family = Family::of(publication.target.addr());
     publication.ports.iter().filter(move |port| port.is_of(family))
@@ -83,7 +83,7 @@ impl PublishedPorts {
         self.0.retain(|_, (owner, _)| owner.network != network || valid.contains(owner));
     }
 
-    /// One line for each port, for a snapshot.
+    /// Returns one line for each port, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         self.0.values().flat_map(|(owner, publications)| {
             publications.iter().flat_map(move |publication| {

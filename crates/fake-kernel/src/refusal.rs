@@ -5,7 +5,7 @@ use model::KernelError;
 /// An error of the kernel: errno and text.
 pub(crate) type Refusal = (i32, &'static str);
 
-/// Makes a [`KernelError`] of an error. `what` is the verb and object of the request.
+/// Converts a refusal into a [`KernelError`]. `what` is the verb and object of the request.
 pub(crate) fn refused(what: impl Into<String>, (errno, text): Refusal) -> KernelError {
     KernelError::new(what, errno, text)
 }

@@ -98,7 +98,7 @@ fn add_routes_of_addresses_v6(index: u32, device: &Device, entries: &mut Vec<Ent
 }
 
 impl Namespace {
-    /// All routes.
+    /// Returns the routes of all tables, including the routes that the kernel derives from addresses.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         let mut entries = Vec::new();
         for (index, device) in &self.devices {
@@ -121,7 +121,8 @@ impl Namespace {
         entries
     }
 
-    /// The unicast routes that leave by a link, of all tables but `local`. Those of type `unreachable` have the link 0.
+    /// Returns the unicast routes that leave by a link, of all tables but `local`. Routes of type `unreachable` have
+    /// the link 0.
     pub(crate) fn routes_of_link(&self, link: u32) -> Vec<Route> {
         let is_listed = |entry: &Entry| {
             entry.kind == Type::Unicast && entry.route.link == link && entry.route.table != Some(TABLE_LOCAL)
@@ -129,8 +130,8 @@ impl Namespace {
         self.entries().into_iter().filter(is_listed).map(|entry| entry.route).collect()
     }
 
-    /// The best route to an address in some tables. `link` restricts it to routes that leave by this link, if it is not
-    /// 0. `scope` is the smallest scope of an IPv4 route.
+    /// Returns the best route to an address in some tables. `link` restricts it to routes that leave by this link, if
+    /// it is not 0. `scope` is the smallest scope of an IPv4 route.
     fn best(&self, to: IpAddr, tables: &[u32], link: u32, scope: u8) -> Option<Entry> {
         let fits = |entry: &Entry| {
             let route = &entry.route;
@@ -208,7 +209,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// The default routes of the main table, IPv4 before IPv6, the preferred one first.
+    /// Returns the default routes of the main table, IPv4 before IPv6, the preferred one first.
     pub(crate) fn default_routes(&self) -> Vec<DefaultRoute> {
         let is_default = |entry: &Entry| {
             let route = &entry.route;
@@ -323,7 +324,7 @@ pub(crate) fn same_subnet(one: Ipv4Net, other: Ipv4Net) -> bool {
     one.trunc() == other.trunc()
 }
 
-/// The IPv6 link-local address that belongs to a MAC address (RFC 4291, appendix A).
+/// Returns the IPv6 link-local address that belongs to a MAC address (RFC 4291, appendix A).
 pub(crate) fn link_local(mac: model::Mac) -> Ipv6Net {
     let [a, b, c, d, e, f] = mac.0;
     let octets = [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f];

@@ -25,13 +25,13 @@ impl Snapshot {
         self.lines.iter().map(String::as_str)
     }
 
-    /// A copy without the lines for which `drop` returns `true`.
+    /// Returns a copy without the lines for which `drop` returns `true`.
     #[must_use]
     pub fn without(&self, drop: impl Fn(&str) -> bool) -> Self {
         Self { lines: self.lines.iter().filter(|line| !drop(line)).cloned().collect() }
     }
 
-    /// The lines that only `later` has (`+ …`), and those that it does not have (`- …`).
+    /// Returns the lines that `later` has added (`+ …`) and removed (`- …`).
     #[must_use]
     pub fn difference(&self, later: &Self) -> Vec<String> {
         let removed = self.lines.difference(&later.lines).map(|line| format!("- {line}"));
@@ -47,7 +47,7 @@ impl fmt::Display for Snapshot {
 }
 
 impl FakeKernel {
-    /// The current state of all namespaces, the firewall and the state files.
+    /// Returns the current state of all namespaces, the firewall and the state files.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let mut lines: BTreeSet<String> = self.firewall.lines(|mac| self.mac_text(mac)).collect();
@@ -165,7 +165,7 @@ impl FakeKernel {
     }
 }
 
-/// The queueing disciplines of a link.
+/// Formats the queueing disciplines of a link for a snapshot.
 fn qdiscs_text(namespace: &Namespace, device: &Device) -> String {
     let mut text = String::new();
     if device.qdiscs.root != RootQdisc::Default {

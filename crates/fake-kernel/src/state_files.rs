@@ -9,7 +9,7 @@ use model::{KernelError, StateFiles};
 pub struct FakeStateFiles(BTreeMap<(String, String), String>);
 
 impl FakeStateFiles {
-    /// One line for each file, for a snapshot.
+    /// Returns one line for each file, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|((directory, name), text)| format!("state file {directory}/{name} {text:?}"))
     }

@@ -46,7 +46,7 @@ const V6: &[(&str, i32)] = &[
     ("use_tempaddr", 0),
 ];
 
-/// Sysctls of a new network namespace whose values differ from the tables: IPv6, link, name, value.
+/// Sysctls whose initial values differ from [`V4`] and [`V6`]: family, link, name, value.
 const EXCEPTIONS: &[(bool, &str, &str, i32)] = &[
     (false, "all", "accept_source_route", 0),
     (true, "all", "accept_dad", 0),
@@ -54,7 +54,7 @@ const EXCEPTIONS: &[(bool, &str, &str, i32)] = &[
     (true, "lo", "use_tempaddr", -1),
 ];
 
-/// Sets the values that differ from the tables.
+/// Applies the [`EXCEPTIONS`] for a link to its sysctl values.
 fn set_exceptions(v6: bool, link: &str, values: &mut [i32]) {
     for (_, _, name, value) in EXCEPTIONS.iter().filter(|(family, of, ..)| (*family, *of) == (v6, link)) {
         if let Some(at) = position(v6, name) {
@@ -71,7 +71,7 @@ fn position(v6: bool, name: &str) -> Option<usize> {
     table(v6).iter().position(|(known, _)| *known == name)
 }
 
-/// The values of a link in a new network namespace.
+/// Returns the sysctl values of a link in a new network namespace.
 fn initial(v6: bool, link: &str) -> Vec<i32> {
     let mut values = table(v6).iter().map(|(_, value)| *value).collect::<Vec<_>>();
     set_exceptions(v6, link, &mut values);
@@ -80,7 +80,7 @@ fn initial(v6: bool, link: &str) -> Vec<i32> {
 
 /// Splits `net/ipv4/conf/<link>/<name>` into the family, the link and the position in the table.
 fn parse(key: &str) -> Option<(bool, &str, usize)> {
-    // Another name for the same sysctl.
+    // `ip_forward` is an alias of `conf/all/forwarding`.
     let key = if key == "net/ipv4/ip_forward" { "net/ipv4/conf/all/forwarding" } else { key };
     let (family, rest) = key.strip_prefix("net/ipv")?.split_once("/conf/")?;
     let (link, name) = rest.rsplit_once('/')?;
@@ -106,7 +106,7 @@ impl Sysctls {
         if v6 { &mut self.v6 } else { &mut self.v4 }
     }
 
-    /// Adds the sysctls of a new link, with the values of `default`. Without `ipv6` it gets only those of IPv4.
+    /// Adds the sysctls of a new link, with the values of `default`. Without `ipv6` it gets only the IPv4 sysctls.
     pub(crate) fn add_link(&mut self, link: &str, ipv6: bool) {
         self.copy_defaults(false, link);
         if ipv6 {
@@ -176,7 +176,7 @@ impl Sysctls {
         Ok(())
     }
 
-    /// The sysctls whose values differ from those of a new network namespace.
+    /// Returns the sysctls whose values differ from their initial values.
     pub(crate) fn changed(&self) -> Vec<(String, i32)> {
         let mut changed = Vec::new();
         for (v6, family) in [(false, &self.v4), (true, &self.v6)] {

@@ -39,7 +39,7 @@ impl KernelState {
         Ok(self.add(ns, device))
     }
 
-    /// The link to whose forwarding table an entry belongs, or `EOPNOTSUPP` if the link has none.
+    /// Returns the link to whose forwarding table an entry belongs, or `EOPNOTSUPP` if the link has none.
     fn table_of(&mut self, ns: NsId, name: &LinkName, entry: FdbEntry) -> Result<&mut Device, Refusal> {
         let device = self.device_by_name(ns, name)?;
         match (entry.vtep, &device.kind) {

@@ -58,7 +58,7 @@ fn change(of: &'static [&'static str]) -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Any request.
+/// Generates a random request.
 pub(crate) fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
         2 => Just(Request::Create(cable())),

@@ -220,7 +220,7 @@ fn sysctl() -> impl Strategy<Value = (String, String)> {
     (key, select(&["0", "1", "1", "x"][..]).prop_map(str::to_owned))
 }
 
-/// Any request.
+/// Generates a random request.
 pub(crate) fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
         2 => bridge().prop_map(Request::Create),

@@ -22,7 +22,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Whether it deletes a queueing discipline.
+    /// Whether the request deletes a queueing discipline.
     pub(crate) const fn deletes(&self) -> bool {
         matches!(
             self,

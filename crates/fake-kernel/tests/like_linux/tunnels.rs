@@ -77,7 +77,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Any request.
+/// Generates a random request.
 pub(crate) fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
         1 => Just(Request::Create(bridge())),

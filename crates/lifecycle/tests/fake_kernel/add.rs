@@ -102,7 +102,7 @@ fn the_result_has_the_kernels_mac_addresses_and_mtus() {
         let mut memory = FakeKernel::new();
         add_card(&mut memory, "up0", 1);
         if created_before {
-            // Its MAC address was not set, so it takes that of its new port.
+            // The bridge's MAC address was never set, so the bridge takes its new port's address.
             memory.create(&bridge("cni0")).unwrap();
         }
         let result = driver.add(&mut memory).unwrap();
@@ -115,7 +115,7 @@ fn the_result_has_the_kernels_mac_addresses_and_mtus() {
     assert_eq!(default_bridge().add(&mut FakeKernel::new()).unwrap().interfaces[2].mac, "0a:58:0a:01:00:02");
 }
 
-/// The kernel sets the MAC address of such a bridge to zeros, and refuses to set these again.
+/// A bridge without a set MAC address has only zeros after losing its last port. The kernel refuses to set that value.
 #[test]
 fn a_bridge_whose_last_port_was_deleted_gets_the_gateway_address() {
     let mut memory = FakeKernel::new();
@@ -168,7 +168,7 @@ fn add_creates_the_bridge_again_if_gc_deletes_it_meanwhile() {
     default_bridge().add(&mut kernel).unwrap();
 }
 
-/// Otherwise a concurrent GC or DEL would delete the link, or what it needs.
+/// Without the host lock, a concurrent GC or DEL would delete the link, or what it needs.
 #[test]
 fn add_holds_the_host_lock_until_the_endpoint_can_be_found() {
     let macvlan = Described::on_parent(LinkKind::Macvlan {

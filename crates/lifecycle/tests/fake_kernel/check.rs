@@ -91,7 +91,7 @@ fn an_endpoint_that_the_reference_plugin_created_is_accepted() {
     change(&mut memory, Change::Up(name("veth1a2b3c4d"), false));
     assert_eq!(driver.check(&memory, Some(&result)).unwrap_err().msg, "veth veth1a2b3c4d on the host is down");
 
-    // With our own name, the check of MAC addresses must be there.
+    // If the veth has cnm's name, the `macspoofchk` rules must exist.
     let mut memory = FakeKernel::new();
     let result = driver.add(&mut memory).unwrap();
     driver.check(&memory, Some(&result)).unwrap();
@@ -100,7 +100,7 @@ fn an_endpoint_that_the_reference_plugin_created_is_accepted() {
     assert!(error.msg.starts_with("source check of "), "{error}");
 }
 
-/// Without a table, a route in any will do: a later plugin (vrf) may have moved it.
+/// If no table is configured, a route in any table is accepted: a later plugin (vrf) may have moved it.
 #[test]
 fn a_route_must_be_in_the_table_that_the_configuration_names() {
     let mut driver = Described { addresses: vec!["10.1.0.2/24"], ..Described::bridge() };
@@ -154,7 +154,7 @@ fn forwarding_entries_may_name_more_hosts_unless_the_list_is_exact() {
     // This entry does not flood.
     let container = FdbEntry { mac: Mac([2, 0, 0, 0, 0, 7]), vtep: Some("192.0.2.2".parse().unwrap()) };
     change(&mut memory, Change::SetFdb(name("vx"), container));
-    // ADD corrects it, but only an exact list.
+    // ADD deletes the extra flood entry only if the list of entries is `exact`.
     described(false).add(&mut memory).unwrap();
     assert!(described(true).check(&memory, Some(&result)).is_err());
     described(true).add(&mut memory).unwrap();
@@ -201,7 +201,7 @@ fn a_mac_address_that_a_later_plugin_has_set_is_accepted() {
     driver.check(&memory, Some(&result)).unwrap();
 }
 
-/// A later plugin of the chain may do that.
+/// A later plugin of the chain may isolate the port.
 #[test]
 fn a_port_may_be_isolated_later() {
     let with = |isolated| {
@@ -247,7 +247,7 @@ fn routing_rules_may_be_missing_if_the_kernel_has_none_of_that_ip_version() {
     assert!(driver.check(&memory, Some(&result)).unwrap_err().msg.starts_with("routing rule "));
 }
 
-/// 6580995 and 1d1cf5d create fewer routing rules and firewall rules.
+/// 0.1.0-alpha and 0.1.0-beta create fewer routing rules and firewall rules.
 #[test]
 fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
     let mut driver = Described::bridge();
@@ -302,7 +302,7 @@ fn the_route_to_the_subnet_of_the_gateway_address_must_exist() {
     assert_eq!(error.msg, "route 10.1.0.0/24 on cni0 on the host is missing");
 }
 
-/// The kernel puts a macvlan on a macvlan on the parent of that, but an ipvlan on the macvlan itself.
+/// The kernel attaches a macvlan whose master is a macvlan to the underlying link. An ipvlan stays on the macvlan.
 #[test]
 fn the_master_may_be_a_macvlan_or_an_ipvlan() {
     let kinds = [

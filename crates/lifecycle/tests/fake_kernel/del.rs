@@ -138,14 +138,14 @@ fn del_finds_the_link_that_the_reference_plugin_created() {
     }
 }
 
-/// Root in a container can choose the indices of its interfaces, so that they are those of a pair on the host.
+/// Root in a container can choose the indices of its interfaces, so that they match the indices of a pair on the host.
 #[test]
 fn del_keeps_a_link_that_has_only_the_index_of_the_other_end() {
     let end = |name: &str, netns| Peer { name: name.into(), netns, mac: None };
     let pair = |name: &str, netns, peer| LinkSpec { netns, ..LinkSpec::veth(name, peer) };
     let recorded = ["veth1", "veth2", "veth3"].map(|name| crate::described::interface(name, "")).to_vec();
     let result = AddResult { interfaces: recorded, ..AddResult::default() };
-    // eth0 is link 2 and its other end link 3 in the sandbox. On the host, 3 is the other end of 2, or that of another
+    // eth0 is link 2 and its other end link 3 in the sandbox. On the host, 3 is the other end of 2, or of another
     // interface.
     let inside = pair("other", Netns::Sandbox, end("eth0", Netns::Sandbox));
     for on_host in [
@@ -224,7 +224,7 @@ fn macvlan() -> LinkKind {
     LinkKind::Macvlan { mode: MacvlanMode::Bridge, broadcast_queue: None, broadcast_cutoff: None }
 }
 
-/// The container may have renamed its interface. Then the alias says which one it is.
+/// The container may have renamed its interface. Then the alias says which interface belongs to the endpoint.
 #[test]
 fn del_finds_a_renamed_macvlan_by_its_alias() {
     let driver = Described::on_parent(macvlan());
@@ -274,7 +274,7 @@ fn del_finds_a_macvlan_in_another_sandbox() {
     assert!(!exists(&mut memory, Netns::Sandbox, "eth0"));
 }
 
-/// If the interface is in the sandbox, DEL does not search the others.
+/// If the interface is in the sandbox, DEL does not search other namespaces.
 #[test]
 fn del_of_a_macvlan_makes_only_these_calls() {
     let driver = Described::on_parent(macvlan());
@@ -298,8 +298,8 @@ fn the_link_with_the_hosts_routes_may_be_deleted_meanwhile() {
     refuse(&memory, "list routes", EBUSY, del).unwrap_err();
 }
 
-/// A network with another shared link than a bridge.
-/// Links of other programs may have the network's group, or a name like ours.
+/// A network with another shared link than a bridge. Links of other programs may have the network's group, or a name
+/// like cnm's links.
 #[test]
 fn the_last_del_deletes_a_vlan_interface_that_nothing_else_uses() {
     let mut driver = Described::on_parent(macvlan());
@@ -328,7 +328,7 @@ fn the_last_del_deletes_a_vlan_interface_that_nothing_else_uses() {
         let mut memory = host();
         driver.add(&mut memory).unwrap();
         let link = memory.link(Netns::Host, &name("up0.10")).unwrap().unwrap();
-        // A switch may accept no other MAC address than that of the network card.
+        // A switch may accept only the network card's MAC address.
         assert!(link.up && link.mac == Some(Mac([2, 0, 0, 0, 0, 1])), "{link:?}");
         if let Some(user) = user {
             memory.create(&user).unwrap();
@@ -339,7 +339,7 @@ fn the_last_del_deletes_a_vlan_interface_that_nothing_else_uses() {
 }
 
 /// The neighbour entry of an endpoint is deleted if its link still exists, if only the result of ADD is known, and if
-/// nothing is known. That of the other endpoint stays.
+/// nothing is known. The other endpoint's entry stays.
 #[test]
 fn del_and_gc_delete_the_neighbour_entries_of_the_endpoint() {
     for (link_exists, has_result, by_gc) in

@@ -11,7 +11,7 @@ use model::{
 use crate::described::{Described, bridge, eth0};
 use crate::{add_card, change, change_in, name, parent};
 
-/// The message and the details contain these texts. No details are expected if `details` is empty.
+/// Asserts that the error's message and details contain these strings. No details are expected if `details` is empty.
 fn assert_says(error: &Error, message: &str, details: &str) {
     let found = if details.is_empty() { error.details.is_empty() } else { error.details.contains(details) };
     assert!(error.msg.contains(message) && found, "{error:?}");
@@ -34,7 +34,7 @@ fn add_explains_a_second_link_with_the_same_mac_address() {
     driver.endpoint.link.as_mut().unwrap().mac = Some(Mac([2, 0, 0, 0, 0, 1]));
     let error = driver.add(&mut host()).unwrap_err();
     assert_says(&error, "bring eth0 up in the sandbox: ", "has this MAC address");
-    // On the host, it has another reason.
+    // On the host, the same errno has another cause.
     let bridge = Described::bridge();
     let mut bridged = bridge.clone();
     bridged.join.network = vec![SharedResource::Up { link: "lo".into() }];
@@ -324,7 +324,7 @@ fn add_explains_a_second_macvlan_on_the_parent_of_one_in_mode_passthru() {
     }
 }
 
-/// The kernel puts a macvlan on a macvlan on the parent of that.
+/// The kernel attaches a macvlan whose master is a macvlan to the underlying link.
 #[test]
 fn add_explains_a_second_macvlan_if_the_master_is_a_macvlan() {
     let mut memory = host();
@@ -390,7 +390,7 @@ fn add_explains_another_address_of_the_bridge() {
     with_force(true).add(&mut memory).unwrap();
     assert_eq!(addresses(&mut memory), ["10.1.0.1/24"]);
 
-    // The kernel deletes all addresses of a subnet with the first one.
+    // The kernel deletes all addresses of a subnet with its primary address.
     let mut memory = with_address("10.1.0.254/24");
     change(&mut memory, Change::AddAddress(name("cni0"), Address::new("10.1.0.253/24".parse().unwrap(), true)));
     with_force(true).add(&mut memory).unwrap();

@@ -176,7 +176,7 @@ fn the_host_still_accepts_router_advertisements_when_forwarding_is_enabled() {
     assert_eq!(on_bridge, ["1", "0", "2", "1"]);
 }
 
-/// The metric of a route to an endpoint shows whose it is.
+/// The metric of a route to an endpoint identifies the endpoint.
 #[test]
 fn del_and_gc_delete_the_hosts_routes_to_endpoints_that_are_gone() {
     let kind =

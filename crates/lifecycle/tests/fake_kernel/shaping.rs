@@ -141,7 +141,7 @@ fn the_second_name_is_only_for_a_name_that_is_taken() {
     assert!(error.msg.starts_with("create ifb"), "{error}");
 }
 
-/// By the device, the next DEL sees that there is more to delete.
+/// The remaining ifb device shows the next DEL that there is more to delete.
 #[test]
 fn del_keeps_the_ifb_device_if_a_limit_cannot_be_deleted() {
     let mut memory = FakeKernel::new();

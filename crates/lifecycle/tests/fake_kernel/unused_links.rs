@@ -73,7 +73,7 @@ fn the_end_of_a_veth_pair_does_not_use_the_other_end() {
     assert_eq!(unused(&mut memory), ["cni0", "up0.10", "gateway"]);
 }
 
-/// The index of a link in a sandbox may be that of a link of the host.
+/// A link in a sandbox may have the same index as a link of the host.
 #[test]
 fn links_in_sandboxes_whose_parent_is_in_another_namespace_do_not_count() {
     let mut memory = host();
