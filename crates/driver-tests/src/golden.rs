@@ -85,7 +85,8 @@ fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Resul
             assert!(listed || written.starts_with("cnm.dev/"), "the list of keys lacks {written:?}");
         }
         unread.retain(|key| {
-            let (mut conf, invalid) = (request.conf.clone(), Json::Array(vec![7.into()]));
+            let mut conf = request.conf.clone();
+            let invalid = Json::Array(vec![7.into()]);
             if let Some(ipam_key) = key.strip_prefix("ipam.") {
                 let Some(ipam) = request.conf().get("ipam").unwrap() else { return true };
                 let mut ipam = ipam.value().clone();

@@ -295,7 +295,8 @@ impl<S: TestSetup> Scenario<S> {
         }
         let mut any_attached = false;
         for (id, (result, _)) in results.into_iter().enumerate() {
-            let ((container, number), operation) = (CONTAINERS[id], self.operations[id]);
+            let (container, number) = CONTAINERS[id];
+            let operation = self.operations[id];
             let ipam_fails = operation == Operation::AddWithIpamError && self.uses_ipam();
             let result = match result {
                 Ok(None) if operation == Operation::Repair => Ok(Some(self.host.result(container))),
@@ -341,8 +342,11 @@ fn try_all_schedules<S: TestSetup>(case: &'static Case, operations: [Operation; 
     let mut failures = Failures::default();
     let scenario = Scenario::<S>::new(case, operations);
     // The number of calls depends on the order: the last DEL also removes what the network shares.
-    let calls = [[].as_slice(), &[0]].map(|schedule| scenario.run(schedule).0.map(|(_, calls)| calls));
-    let (first, second) = (calls[0][0].max(calls[1][0]), calls[0][1].max(calls[1][1]));
+    let [(_, first_early), (_, second_late)] = scenario.run(&[]).0;
+    let [(_, first_late), (_, second_early)] = scenario.run(&[0]).0;
+    let first = first_early.max(first_late);
+    let second = second_early.max(second_late);
+
     let mut schedules: Vec<Vec<usize>> = (0..=first).map(|calls| vec![calls]).collect();
     schedules.extend((1..=first).flat_map(|one| (1..=second).map(move |two| vec![one, two])));
     schedules.extend((1..=second).flat_map(|one| (1..=first).map(move |two| vec![0, one, two])));

@@ -30,7 +30,8 @@ fn expect_clean_up<S: TestSetup>(
     }
 
     let valid = before.neighbours();
-    let (mut before, mut collected) = (before.clone(), host.clone());
+    let mut before = before.clone();
+    let mut collected = host.clone();
     before.prepare_gc(valid);
     collected.prepare_gc(valid);
     let gc = format!("{what}; GC");

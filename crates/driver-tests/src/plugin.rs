@@ -148,8 +148,7 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
         let _ = kernel.create(&LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false }));
         let mac = |side| Some(Mac([2, 0, 0, 0, side, number]));
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: mac(1) };
-        let (up, master) = (true, Some("cni0".into()));
-        let spec = LinkSpec { up, master, mac: mac(0), ..LinkSpec::veth(&host_end, peer) };
+        let spec = LinkSpec { up: true, master: Some("cni0".into()), mac: mac(0), ..LinkSpec::veth(&host_end, peer) };
         kernel.create(&spec).unwrap();
         let interface = |name: &str, sandbox: String| Interface { name: name.into(), sandbox, ..Interface::default() };
         let mut result = lease(case, number);

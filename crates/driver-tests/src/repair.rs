@@ -21,7 +21,8 @@ pub fn repair_restores_every_tamper<S: TestSetup>(tampers: &[Tamper<S>], permane
     let exists = |name: &&str| tampers.iter().any(|tamper| tamper.name == *name);
     assert!(permanent.iter().all(exists), "a change of {permanent:?} does not exist");
     for attached in attached_hosts::<S>() {
-        let (case, result) = (&attached.name, &attached.result);
+        let case = &attached.name;
+        let result = &attached.result;
         let mut host = attached.after.clone();
         let what = format!("{case}: REPAIR after ADD");
         failures.expect_ok(&what, host.repair(CONTAINER, Fault::Never).result);

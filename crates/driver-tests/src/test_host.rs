@@ -155,7 +155,11 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Selects a container's sandbox for the next calls of [`TestHost::kernel`].
     pub fn select_sandbox(&mut self, container: &str) {
-        self.kernel.select_sandbox(self.containers.get(container).and_then(|one| one.sandbox));
+        self.kernel.select_sandbox(self.sandbox_of(container));
+    }
+
+    fn sandbox_of(&self, container: &str) -> Option<SandboxId> {
+        self.containers.get(container)?.sandbox
     }
 
     /// Applies a change as another program would, on the host or in [`CONTAINER`]'s sandbox. Returns whether it
@@ -169,8 +173,8 @@ impl<S: TestSetup> TestHost<S> {
     pub fn destroy_sandbox(&mut self, container: &str) {
         self.select_sandbox(container);
         self.kernel.destroy_sandbox();
-        if let Some(one) = self.containers.get_mut(container) {
-            one.sandbox = None;
+        if let Some(container) = self.containers.get_mut(container) {
+            container.sandbox = None;
         }
     }
 
@@ -185,9 +189,17 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Parses the configuration for a command, and returns the plugin.
     pub fn plugin(&mut self, command: Command, container: &str, with_runtime_config: bool) -> S::Plugin {
-        let container_known = self.containers.get(container).filter(|_| with_runtime_config);
-        let runtime_config = container_known.map(|one| S::runtime_config(one.number)).unwrap_or_default();
-        let stdin = self.configuration(&runtime_config).into_bytes();
+        let runtime_config = if with_runtime_config { self.runtime_config(container) } else { String::new() };
+        self.parse_plugin(command, container, &runtime_config)
+    }
+
+    /// Returns a container's additional configuration member, or an empty string if the container is unknown.
+    fn runtime_config(&self, container: &str) -> String {
+        self.containers.get(container).map(|container| S::runtime_config(container.number)).unwrap_or_default()
+    }
+
+    fn parse_plugin(&mut self, command: Command, container: &str, runtime_config: &str) -> S::Plugin {
+        let stdin = self.configuration(runtime_config).into_bytes();
         let host = RefCell::new(&mut self.kernel);
         let plugin = S::Plugin::parse(request(command, container, stdin), &context(&host));
         plugin.unwrap_or_else(|error| panic!("{}: {error}", self.case.name))
@@ -207,14 +219,14 @@ impl<S: TestSetup> TestHost<S> {
         &mut self,
         plugin: &S::Plugin,
         container: &str,
-        netns: bool,
+        sandbox: Option<SandboxId>,
         fault: Fault,
         run: impl FnOnce(&S::Plugin, Call<'_>) -> Result<T, Error>,
     ) -> Outcome<T> {
-        self.kernel.select_sandbox(self.containers.get(container).and_then(|one| one.sandbox).filter(|_| netns));
+        self.kernel.select_sandbox(sandbox);
         let faults = Faults::new(fault);
         let mut kernel = FaultyKernel::new(std::mem::take(&mut self.kernel), faults.clone());
-        let result = self.containers.get(container).and_then(|one| one.result.as_ref());
+        let result = self.containers.get(container).and_then(|container| container.result.as_ref());
         let recorded = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
             IpAddr::V4(address) => address.octets()[3],
             IpAddr::V6(address) => format!("{:x}", address.segments()[7]).parse().unwrap(),
@@ -230,11 +242,12 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Runs ADD for a container.
     pub fn add(&mut self, container: &str, fault: Fault) -> Outcome<AddResult> {
-        let plugin = self.plugin(Command::Add, container, true);
+        let plugin = self.parse_plugin(Command::Add, container, &self.runtime_config(container));
         let prev_result = self.prev_result(container);
-        let outcome = self.call(&plugin, container, true, fault, |plugin, call| plugin.add(call, prev_result));
-        if let Some(one) = self.containers.get_mut(container) {
-            one.result = outcome.result.as_ref().ok().cloned();
+        let outcome = self
+            .call(&plugin, container, self.sandbox_of(container), fault, |plugin, call| plugin.add(call, prev_result));
+        if let Some(container) = self.containers.get_mut(container) {
+            container.result = outcome.result.as_ref().ok().cloned();
         }
         outcome
     }
@@ -242,28 +255,34 @@ impl<S: TestSetup> TestHost<S> {
     /// Runs DEL for a container.
     pub fn del(&mut self, container: &str, input: DelInput<'_>, fault: Fault) -> Outcome<()> {
         let plugin = self.plugin(Command::Del, container, input.prev_result.is_some());
-        self.call(&plugin, container, input.netns, fault, |plugin, call| plugin.del(call, input.prev_result))
+        let sandbox = if input.netns { self.sandbox_of(container) } else { None };
+        self.call(&plugin, container, sandbox, fault, |plugin, call| plugin.del(call, input.prev_result))
     }
 
     /// Runs CHECK for a container. `prev_result` is the result of ADD.
     pub fn check(&mut self, container: &str, prev_result: &AddResult) -> Result<(), Error> {
-        let plugin = self.plugin(Command::Check, container, true);
-        self.call(&plugin, container, true, Fault::Never, |plugin, call| plugin.check(call, prev_result)).result
+        let plugin = self.parse_plugin(Command::Check, container, &self.runtime_config(container));
+        self.call(&plugin, container, self.sandbox_of(container), Fault::Never, |plugin, call| {
+            plugin.check(call, prev_result)
+        })
+        .result
     }
 
     /// Runs REPAIR for an attached container.
     pub fn repair(&mut self, container: &str, fault: Fault) -> Outcome<()> {
-        let plugin = self.plugin(Command::Check, container, true);
+        let plugin = self.parse_plugin(Command::Check, container, &self.runtime_config(container));
         let prev_result = self.result(container);
-        self.call(&plugin, container, true, fault, |plugin, call| plugin.repair(call, &prev_result))
+        self.call(&plugin, container, self.sandbox_of(container), fault, |plugin, call| {
+            plugin.repair(call, &prev_result)
+        })
     }
 
     /// Runs GC. `valid` are the containers that are still attached.
     pub fn gc(&mut self, valid: &[&str], fault: Fault) -> Outcome<()> {
         let attachment = |id: &&str| Attachment { container_id: (*id).to_owned(), ifname: IFNAME.into() };
         let valid: Vec<Attachment> = valid.iter().map(attachment).collect();
-        let plugin = self.plugin(Command::Gc, "", false);
-        self.call(&plugin, "", false, fault, |plugin, call| plugin.gc(call, &valid))
+        let plugin = self.parse_plugin(Command::Gc, "", "");
+        self.call(&plugin, "", None, fault, |plugin, call| plugin.gc(call, &valid))
     }
 
     /// Returns the state of the kernel and the IPAM plugin, with one line for each object.

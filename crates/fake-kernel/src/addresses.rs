@@ -78,7 +78,7 @@ impl Namespace {
                 if self.devices.get(&index).is_some_and(|device| device.v4.is_empty()) {
                     // Without an IPv4 address, the kernel disables IPv4 on the link and deletes its routes
                     // (`fib_inetaddr_event`).
-                    self.flush_v4(index, true);
+                    self.flush_v4(index);
                 }
             }
             IpNet::V6(_) if !device.mtu_allows_ipv6() => return Err((ENXIO, "ipv6: IPv6 is disabled on this device")),

@@ -152,23 +152,20 @@ impl Namespace {
 
     /// What the kernel does when a link goes down (`NETDEV_DOWN`).
     pub(crate) fn netdev_down(&mut self, index: u32) {
-        self.flush_v4(index, false);
-        self.stop_ipv6(index, true);
+        self.flush_v4_except_host_scope(index);
+        self.stop_ipv6(index);
         // Setting a link down deletes all its neighbours, also permanent ones (`neigh_ifdown`).
         if let Some(device) = self.devices.get_mut(&index) {
             device.neighbours.clear();
         }
     }
 
-    /// Stops IPv6 on a link: deletes its IPv6 routes and addresses. If `may_keep` is set, the sysctl
-    /// `keep_addr_on_down` can keep addresses.
-    pub(crate) fn stop_ipv6(&mut self, index: u32, may_keep: bool) {
+    /// Stops IPv6 on a link: deletes its IPv6 routes, and its addresses unless the sysctl `keep_addr_on_down` is set.
+    pub(crate) fn stop_ipv6(&mut self, index: u32) {
         self.flush_v6(index);
         let Some(device) = self.devices.get(&index) else { return };
         let name = &device.name;
-        let keep = may_keep
-            && !self.ipv6_is_off(device)
-            && self.sysctls.is_set_for_link_or_all("ipv6", name, "keep_addr_on_down");
+        let keep = !self.ipv6_is_off(device) && self.sysctls.is_set_for_link_or_all("ipv6", name, "keep_addr_on_down");
         let Some(device) = self.devices.get_mut(&index) else { return };
         device.v6_ready = false;
         device.v6.retain(|address| keep && !address.is_link_local() && address.net.addr() != Ipv6Addr::LOCALHOST);
@@ -181,9 +178,11 @@ impl Namespace {
     /// the limits.
     pub(crate) fn set_mtu(&mut self, index: u32, mtu: u32) {
         let Some(device) = self.devices.get_mut(&index) else { return };
-        let (before, old) = (device.mtu_allows_ipv6(), device.mtu);
+        let before = device.mtu_allows_ipv6();
+        let old = device.mtu;
         device.mtu = mtu;
-        let (after, name) = (device.mtu_allows_ipv6(), device.name.clone());
+        let after = device.mtu_allows_ipv6();
+        let name = device.name.clone();
         // The path MTU of an IPv6 route changes with the link's if both were equal, or if it is too large now
         // (`rt6_mtu_change`).
         let follows = |route: &&mut Route| route.link == index && matches!(route.dst, IpNet::V6(_)) && route.mtu != 0;
@@ -191,7 +190,9 @@ impl Namespace {
             route.mtu = mtu;
         }
         if before && !after {
-            self.stop_ipv6(index, false);
+            // With too small an MTU, the addresses are lost in spite of `keep_addr_on_down`.
+            device.v6.clear();
+            self.stop_ipv6(index);
             self.sysctls.remove_ipv6(&name);
         } else if !before && after {
             self.sysctls.add_ipv6(&name);
@@ -206,7 +207,7 @@ impl Namespace {
             let Some(device) = self.devices.get(index) else { continue };
             let is_off = self.ipv6_is_off(device);
             if is_off && !was_off {
-                self.stop_ipv6(*index, true);
+                self.stop_ipv6(*index);
             } else if !is_off && *was_off {
                 self.netdev_up_if_up(*index);
             }

@@ -29,13 +29,17 @@ impl FakeDnsServer {
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let entries = self.entries.values().map(|entry| {
             let DnsEntry { owner, names, addresses, servers, forward, internal, .. } = entry;
-            let (network, container) = (&owner.network, &owner.container);
+            let Owner { network, container, .. } = owner;
             format!(
                 "dns entry of {container} in {network}: {names:?} {addresses:?} at {servers:?}, forward {forward:?}, \
                  internal {internal}"
             )
         });
-        entries.chain(self.is_running.then(|| "dns server runs".to_owned()))
+        let mut lines: Vec<String> = entries.collect();
+        if self.is_running {
+            lines.push("dns server runs".to_owned());
+        }
+        lines.into_iter()
     }
 
     fn end_if_unused(&mut self) {
@@ -60,11 +64,11 @@ impl DnsServer for FakeDnsServer {
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
-        let found = self.entries.get(&entry.owner.tag().to_string());
-        Ok(match found {
+        let stored = self.entries.get(&entry.owner.tag().to_string());
+        Ok(match stored {
             None => Some(format!("the DNS server has no entry for {}", entry.owner.container)),
-            Some(found) if *found != DnsEntry { forward: found.forward.clone(), ..entry.clone() } => {
-                Some(format!("the DNS server has another entry: {found:?}"))
+            Some(stored) if *stored != DnsEntry { forward: stored.forward.clone(), ..entry.clone() } => {
+                Some(format!("the DNS server has another entry: {stored:?}"))
             }
             Some(_) if !self.is_running => Some("the DNS server does not run".to_owned()),
             Some(_) => None,

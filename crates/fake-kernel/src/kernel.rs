@@ -31,7 +31,11 @@ impl FakeKernel {
                 if *up {
                     state.check_can_come_up(ns, index)?;
                 }
-                state.set_up(ns, index, *up);
+                if *up {
+                    state.bring_up(ns, index);
+                } else {
+                    state.bring_down(ns, index);
+                }
                 Ok(())
             }),
             Change::NfCallIptables(name) => state.device_by_name(ns, name).map(|device| device.nf_call_iptables = true),
@@ -157,7 +161,8 @@ impl Kernel for FakeKernel {
     }
 
     fn move_link(&mut self, from: Netns, index: u32, name: &str) -> Result<(), KernelError> {
-        let (host, sandbox) = (self.ns_id(Netns::Host)?, self.ns_id(Netns::Sandbox)?);
+        let host = self.ns_id(Netns::Host)?;
+        let sandbox = self.ns_id(Netns::Sandbox)?;
         let (ns, to) = if from == Netns::Host { (host, sandbox) } else { (sandbox, host) };
         if let Some(namespace) = self.state.namespaces.get_mut(&host) {
             namespace.assign_netns_id(sandbox);
@@ -318,7 +323,9 @@ impl Kernel for FakeKernel {
         let ns = self.ns_id(Netns::Sandbox)?;
         let set = |namespace: &mut Namespace| {
             namespace.ingress_targets.retain(|other| other.link != target.link);
-            namespace.ingress_targets.extend(Some(target.clone()).filter(|target| !target.addresses.is_empty()));
+            if !target.addresses.is_empty() {
+                namespace.ingress_targets.push(target.clone());
+            }
             Ok(())
         };
         self.change_namespace(ns, set).map_err(|refusal| refused("redirect ingress addresses", refusal))

@@ -87,7 +87,7 @@ impl KernelState {
             device.promisc = spec.promisc;
         }
         if spec.up {
-            self.set_up(created_in, created.index, true);
+            self.bring_up(created_in, created.index);
         }
         if let Some(master) = master {
             self.enslave(ns, created.index, master);
@@ -117,8 +117,8 @@ impl KernelState {
 
     /// Creates a veth pair. The peer gets the first index, as in Linux.
     fn create_veth(&mut self, ns: NsId, peer_ns: NsId, spec: &LinkSpec, peer: &Peer) -> CreatedLink {
-        let (peer_mac, mac) =
-            (peer.mac.unwrap_or_else(|| self.random_mac()), spec.mac.unwrap_or_else(|| self.random_mac()));
+        let peer_mac = peer.mac.unwrap_or_else(|| self.random_mac());
+        let mac = spec.mac.unwrap_or_else(|| self.random_mac());
         let mtu = spec.mtu.unwrap_or(DEFAULT_MTU);
         let own_index = next_index(self, ns) + u32::from(ns == peer_ns);
         let end = |name, mac, peer| Device { peer: Some(peer), ..Device::new(name, LinkKind::Veth, mac, mtu) };
@@ -291,28 +291,37 @@ impl KernelState {
         self.device_mut(ns, index).ok_or((ENODEV, ""))
     }
 
-    /// Brings a link up or down (`IFF_UP`).
-    pub(crate) fn set_up(&mut self, ns: NsId, index: u32, up: bool) {
+    /// Brings a link and its VLAN interfaces up (`IFF_UP`).
+    pub(crate) fn bring_up(&mut self, ns: NsId, index: u32) {
         let Some(namespace) = self.namespaces.get_mut(&ns) else { return };
-        let Some(device) = namespace.devices.get_mut(&index) else { return };
-        if device.up == up {
-            return;
-        }
-        device.up = up;
-        if up {
-            namespace.netdev_up(index);
-        } else {
-            namespace.netdev_down(index);
-        }
-        // VLANs go up and down with their parent. Macvlans only lose their carrier.
-        let children = self.links_with_parent(ns, index).into_iter();
-        let vlans = children.filter(|(ns, child)| {
-            self.device(*ns, *child).is_some_and(|device| matches!(device.kind, LinkKind::Vlan { .. }))
-        });
-        for (child_ns, child) in vlans.collect::<Vec<_>>() {
-            self.set_up(child_ns, child, up);
+        let Some(device) = namespace.devices.get_mut(&index).filter(|device| !device.up) else { return };
+        device.up = true;
+        namespace.netdev_up(index);
+        for (vlan_ns, vlan) in self.vlan_interfaces(ns, index) {
+            self.bring_up(vlan_ns, vlan);
         }
         self.run_background_work();
+    }
+
+    /// Brings a link and its VLAN interfaces down. Its macvlans only lose their carrier.
+    pub(crate) fn bring_down(&mut self, ns: NsId, index: u32) {
+        let Some(namespace) = self.namespaces.get_mut(&ns) else { return };
+        let Some(device) = namespace.devices.get_mut(&index).filter(|device| device.up) else { return };
+        device.up = false;
+        namespace.netdev_down(index);
+        for (vlan_ns, vlan) in self.vlan_interfaces(ns, index) {
+            self.bring_down(vlan_ns, vlan);
+        }
+        self.run_background_work();
+    }
+
+    /// Returns the namespace and index of each VLAN interface on a link.
+    fn vlan_interfaces(&self, ns: NsId, index: u32) -> Vec<(NsId, u32)> {
+        let mut children = self.links_with_parent(ns, index);
+        children.retain(|(ns, child)| {
+            self.device(*ns, *child).is_some_and(|device| matches!(device.kind, LinkKind::Vlan { .. }))
+        });
+        children
     }
 
     pub(crate) fn set_promisc(&mut self, ns: NsId, name: &LinkName, on: bool) -> Result<(), Refusal> {

@@ -11,6 +11,10 @@ use crate::refusal::Refusal;
 use crate::sysctls::Sysctls;
 use crate::{EEXIST, EINVAL, ENODEV, ENOENT, ERANGE};
 
+const TABLE_DEFAULT: u32 = 253;
+pub(crate) const TABLE_MAIN: u32 = 254;
+pub(crate) const TABLE_LOCAL: u32 = 255;
+
 /// `IFNAMSIZ` without the NUL.
 const NAME_LENGTH: usize = 15;
 
@@ -156,15 +160,20 @@ impl Namespace {
 
 /// Returns the routing rules of a new network namespace.
 fn kernel_rules() -> Vec<RoutingRule> {
-    let rule = |priority, v6: bool, table| {
-        let dst = if v6 { IpNet::V6(Ipv6Net::default()) } else { IpNet::V4(Ipv4Net::default()) };
-        RoutingRule { priority, iif: String::new(), dst, action: RuleAction::Lookup(table), network: 0 }
+    let all_v4 = IpNet::V4(Ipv4Net::default());
+    let all_v6 = IpNet::V6(Ipv6Net::default());
+    let rule = |priority, dst, table| RoutingRule {
+        priority,
+        iif: String::new(),
+        dst,
+        action: RuleAction::Lookup(table),
+        network: 0,
     };
     vec![
-        rule(0, false, 255),
-        rule(32766, false, 254),
-        rule(32767, false, 253),
-        rule(0, true, 255),
-        rule(32766, true, 254),
+        rule(0, all_v4, TABLE_LOCAL),
+        rule(32766, all_v4, TABLE_MAIN),
+        rule(32767, all_v4, TABLE_DEFAULT),
+        rule(0, all_v6, TABLE_LOCAL),
+        rule(32766, all_v6, TABLE_MAIN),
     ]
 }

@@ -22,11 +22,11 @@ impl KernelState {
     /// Returns the actual parent of a new link for which the parent `index` is requested. A macvlan on a macvlan, or an
     /// ipvlan on an ipvlan, is attached to the underlying link instead.
     fn real_parent(&self, ns: NsId, index: u32, kind: &LinkKind) -> (NsId, u32) {
+        if matches!(kind, LinkKind::Vlan { .. }) {
+            return (ns, index);
+        }
         let requested = self.device(ns, index).filter(|device| device.kind.name() == kind.name());
-        requested
-            .and_then(|device| device.parent)
-            .filter(|_| !matches!(kind, LinkKind::Vlan { .. }))
-            .unwrap_or((ns, index))
+        requested.and_then(|device| device.parent).unwrap_or((ns, index))
     }
 
     /// Creates a macvlan, ipvlan or VLAN (`macvlan_common_newlink`, `ipvlan_link_new`, `vlan_newlink`). `ns` is the
@@ -41,14 +41,16 @@ impl KernelState {
         let requested = self.namespaces.get(&ns).and_then(|namespace| namespace.by_name(name)).ok_or((ENODEV, ""))?;
         let parent = self.real_parent(ns, requested, &spec.kind);
         let device = self.device(parent.0, parent.1).ok_or((ENODEV, ""))?;
-        let (parent_mac, parent_mtu, is_port) = (device.mac, device.mtu, device.port.is_some());
-        let others: Vec<LinkKind> = self
+        let parent_mac = device.mac;
+        let parent_mtu = device.mtu;
+        let is_port = device.port.is_some();
+        let siblings: Vec<LinkKind> = self
             .links_with_parent(parent.0, parent.1)
             .iter()
             .filter_map(|at| Some(self.device(at.0, at.1)?.kind.clone()))
             .collect();
         let is_vlan = matches!(spec.kind, LinkKind::Vlan { .. });
-        if is_vlan && others.contains(&spec.kind) {
+        if is_vlan && siblings.contains(&spec.kind) {
             return Err((EEXIST, "VLAN device already exists"));
         }
         if spec.mtu.is_some_and(|mtu| mtu > parent_mtu) || (!is_vlan && device.is_loopback) {
@@ -56,12 +58,12 @@ impl KernelState {
         }
         // A link can have only one receive handler: for a bridge, for macvlans or for ipvlans.
         let uses_handler = |kind: &LinkKind| matches!(kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
-        let other_handler = others.iter().any(|other| uses_handler(other) && other.name() != spec.kind.name());
+        let other_handler = siblings.iter().any(|other| uses_handler(other) && other.name() != spec.kind.name());
         if !is_vlan && (is_port || other_handler) {
             return Err((EBUSY, ""));
         }
         let is_passthru = |kind: &LinkKind| matches!(kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
-        let macvlans = || others.iter().filter(|other| matches!(other, LinkKind::Macvlan { .. }));
+        let macvlans = || siblings.iter().filter(|other| matches!(other, LinkKind::Macvlan { .. }));
         if macvlans().any(is_passthru) || (is_passthru(&spec.kind) && macvlans().next().is_some()) {
             return Err((EINVAL, ""));
         }
@@ -77,7 +79,9 @@ impl KernelState {
 
     /// Adds a link that has no peer.
     pub(crate) fn add(&mut self, ns: NsId, device: Device) -> CreatedLink {
-        let (mac, mtu, index) = (Some(device.mac), device.mtu, next_index(self, ns));
+        let mac = Some(device.mac);
+        let mtu = device.mtu;
+        let index = next_index(self, ns);
         if let Some(namespace) = self.namespaces.get_mut(&ns) {
             namespace.register(device);
         }
@@ -93,10 +97,10 @@ impl KernelState {
         match device.kind {
             LinkKind::Vlan { .. } if !parent_device.is_some_and(|parent| parent.up) => Err((ENETDOWN, "")),
             LinkKind::Macvlan { mode, .. } if mode != MacvlanMode::Passthru => {
-                let others = self.links_with_parent(parent_ns, parent);
-                let mut others = others.iter().filter_map(|at| self.device(at.0, at.1));
+                let siblings = self.links_with_parent(parent_ns, parent);
+                let mut siblings = siblings.iter().filter_map(|at| self.device(at.0, at.1));
                 let taken = parent_device.is_some_and(|parent| parent.mac == device.mac)
-                    || others.any(|other| other.up && other.mac == device.mac);
+                    || siblings.any(|other| other.up && other.mac == device.mac);
                 if taken { Err((EADDRINUSE, "")) } else { Ok(()) }
             }
             _ => Ok(()),

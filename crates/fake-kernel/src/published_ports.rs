@@ -24,9 +24,9 @@ fn ports(publication: &Publication) -> impl Iterator<Item = &PublishedPort> {
 }
 
 /// Whether two ports cannot be published at the same time.
-fn overlap(one: &PublishedPort, other: &PublishedPort) -> bool {
-    let addresses = (one.address(), other.address());
-    (one.protocol, one.port) == (other.protocol, other.port)
+fn overlap(port: &PublishedPort, other: &PublishedPort) -> bool {
+    let addresses = (port.address(), other.address());
+    (port.protocol, port.port) == (other.protocol, other.port)
         && (addresses.0.is_none() || addresses.1.is_none() || addresses.0 == addresses.1)
 }
 
@@ -40,13 +40,13 @@ impl PublishedPorts {
         let family = Family::of(publication.target.addr());
         let others = self.0.values().filter(|(other, _)| other.container != owner.container);
         for (other, publications) in others {
-            let can_share = |one: &&Publication| match (publication.ingress, one.ingress) {
-                (true, true) => one.device == publication.device,
+            let can_share = |existing: &&Publication| match (publication.ingress, existing.ingress) {
+                (true, true) => existing.device == publication.device,
                 (false, false) => publication.may_wait,
                 _ => false,
             };
-            let publications = publications.iter().filter(|one| !can_share(one));
-            for taken in publications.filter(|one| Family::of(one.target.addr()) == family).flat_map(ports) {
+            let publications = publications.iter().filter(|existing| !can_share(existing));
+            for taken in publications.filter(|existing| Family::of(existing.target.addr()) == family).flat_map(ports) {
                 if let Some(port) = ports(publication).find(|port| overlap(port, taken)) {
                     let what = format!("publish port {port} of the host");
                     let text = format!("port {taken} is published by container {}", other.container);
@@ -56,7 +56,7 @@ impl PublishedPorts {
         }
         let entry = self.0.entry(key(owner, publication)).or_insert_with(|| (owner.clone(), Vec::new()));
         // An attachment has one publication for each IP version. A new one replaces it.
-        entry.1.retain(|one| Family::of(one.target.addr()) != family);
+        entry.1.retain(|existing| Family::of(existing.target.addr()) != family);
         entry.1.push(stored(publication));
         Ok(())
     }

@@ -10,12 +10,10 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use model::{DefaultRoute, Family, Route, RouteLookup};
 
 use crate::device::Device;
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, TABLE_LOCAL, TABLE_MAIN};
 use crate::refusal::Refusal;
 use crate::{EACCES, EEXIST, EHOSTUNREACH, EINVAL, ENETDOWN, ENETUNREACH, ENODEV, ESRCH};
 
-const TABLE_MAIN: u32 = 254;
-const TABLE_LOCAL: u32 = 255;
 const SCOPE_GLOBAL: u8 = 0;
 const SCOPE_LINK: u8 = 253;
 const SCOPE_HOST: u8 = 254;
@@ -156,7 +154,8 @@ impl Namespace {
                 self.best(to, &[TABLE_LOCAL], 0, SCOPE_GLOBAL).or_else(|| self.best(to, &[TABLE_MAIN], 0, SCOPE_GLOBAL))
             }
         }?;
-        let (local, route) = (found.kind == Type::Local, found.route);
+        let local = found.kind == Type::Local;
+        let route = found.route;
         if route.link == 0 {
             return None;
         }
@@ -243,13 +242,14 @@ impl Namespace {
             }
             return device.map(|_| ()).ok_or((ENODEV, "Failed to get in_dev"));
         }
-        let Some(gateway) = route.gateway.filter(|_| !route.onlink) else {
+        let gateway_to_resolve = if route.onlink { None } else { route.gateway };
+        let Some(gateway) = gateway_to_resolve else {
             let device = device.ok_or((ENODEV, ""))?;
             return if device.up { Ok(()) } else { Err((ENETDOWN, "Device for nexthop is not up")) };
         };
         let narrower = (scope + 1).max(SCOPE_LINK);
-        let own = (table != TABLE_MAIN).then(|| self.best(gateway, &[table], route.link, narrower)).flatten();
-        let found = own.or_else(|| self.best(gateway, &[TABLE_LOCAL, TABLE_MAIN], route.link, narrower));
+        let in_table = if table == TABLE_MAIN { None } else { self.best(gateway, &[table], route.link, narrower) };
+        let found = in_table.or_else(|| self.best(gateway, &[TABLE_LOCAL, TABLE_MAIN], route.link, narrower));
         let found = found.ok_or((ENETUNREACH, "Nexthop has invalid gateway"))?;
         if found.kind == Type::Broadcast {
             return Err((EINVAL, "Nexthop has invalid gateway"));
@@ -267,7 +267,9 @@ impl Namespace {
         if !device.mtu_allows_ipv6() {
             return Err((ENODEV, ""));
         }
-        if let Some(IpAddr::V6(gateway)) = route.gateway.filter(|_| !route.onlink) {
+        if let Some(IpAddr::V6(gateway)) = route.gateway
+            && !route.onlink
+        {
             self.check_gateway_v6(gateway, route.link, table)?;
         }
         if self.ipv6_is_off(device) {
@@ -303,13 +305,15 @@ impl Namespace {
         self.sysctls.is_set("ipv6", &device.name, "disable_ipv6")
     }
 
-    /// Deletes the IPv4 routes of a link. Those of host scope stay if the link only went down.
-    pub(crate) fn flush_v4(&mut self, link: u32, host_scope_too: bool) {
-        self.routes.retain(|route| {
-            route.link != link
-                || matches!(route.dst, IpNet::V6(_))
-                || (!host_scope_too && route.scope == Some(SCOPE_HOST))
-        });
+    /// Deletes all IPv4 routes of a link.
+    pub(crate) fn flush_v4(&mut self, link: u32) {
+        self.routes.retain(|route| route.link != link || matches!(route.dst, IpNet::V6(_)));
+    }
+
+    /// Deletes the IPv4 routes of a link that has gone down. Routes of host scope stay.
+    pub(crate) fn flush_v4_except_host_scope(&mut self, link: u32) {
+        self.routes
+            .retain(|route| route.link != link || matches!(route.dst, IpNet::V6(_)) || route.scope == Some(SCOPE_HOST));
     }
 
     /// Deletes the IPv6 routes of a link.

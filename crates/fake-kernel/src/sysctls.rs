@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use model::Family;
+
 use crate::refusal::Refusal;
 use crate::{EINVAL, ENOENT};
 
@@ -47,45 +49,47 @@ const V6: &[(&str, i32)] = &[
 ];
 
 /// Sysctls whose initial values differ from [`V4`] and [`V6`]: family, link, name, value.
-const EXCEPTIONS: &[(bool, &str, &str, i32)] = &[
-    (false, "all", "accept_source_route", 0),
-    (true, "all", "accept_dad", 0),
-    (true, "lo", "accept_dad", -1),
-    (true, "lo", "use_tempaddr", -1),
+const EXCEPTIONS: &[(Family, &str, &str, i32)] = &[
+    (Family::V4, "all", "accept_source_route", 0),
+    (Family::V6, "all", "accept_dad", 0),
+    (Family::V6, "lo", "accept_dad", -1),
+    (Family::V6, "lo", "use_tempaddr", -1),
 ];
 
 /// Applies the [`EXCEPTIONS`] for a link to its sysctl values.
-fn set_exceptions(v6: bool, link: &str, values: &mut [i32]) {
-    for (_, _, name, value) in EXCEPTIONS.iter().filter(|(family, of, ..)| (*family, *of) == (v6, link)) {
-        if let Some(at) = position(v6, name) {
+fn set_exceptions(family: Family, link: &str, values: &mut [i32]) {
+    for (_, _, name, value) in
+        EXCEPTIONS.iter().filter(|(of_family, of_link, ..)| (*of_family, *of_link) == (family, link))
+    {
+        if let Some(at) = position(family, name) {
             values[at] = *value;
         }
     }
 }
 
-const fn table(v6: bool) -> &'static [(&'static str, i32)] {
-    if v6 { V6 } else { V4 }
+const fn table(family: Family) -> &'static [(&'static str, i32)] {
+    if family.is_v6() { V6 } else { V4 }
 }
 
-fn position(v6: bool, name: &str) -> Option<usize> {
-    table(v6).iter().position(|(known, _)| *known == name)
+fn position(family: Family, name: &str) -> Option<usize> {
+    table(family).iter().position(|(known, _)| *known == name)
 }
 
 /// Returns the sysctl values of a link in a new network namespace.
-fn initial(v6: bool, link: &str) -> Vec<i32> {
-    let mut values = table(v6).iter().map(|(_, value)| *value).collect::<Vec<_>>();
-    set_exceptions(v6, link, &mut values);
+fn initial(family: Family, link: &str) -> Vec<i32> {
+    let mut values = table(family).iter().map(|(_, value)| *value).collect::<Vec<_>>();
+    set_exceptions(family, link, &mut values);
     values
 }
 
 /// Splits `net/ipv4/conf/<link>/<name>` into the family, the link and the position in the table.
-fn parse(key: &str) -> Option<(bool, &str, usize)> {
+fn parse(key: &str) -> Option<(Family, &str, usize)> {
     // `ip_forward` is an alias of `conf/all/forwarding`.
     let key = if key == "net/ipv4/ip_forward" { "net/ipv4/conf/all/forwarding" } else { key };
-    let (family, rest) = key.strip_prefix("net/ipv")?.split_once("/conf/")?;
+    let (version, rest) = key.strip_prefix("net/ipv")?.split_once("/conf/")?;
     let (link, name) = rest.rsplit_once('/')?;
-    let v6 = family == "6";
-    Some((v6, link, position(v6, name)?))
+    let family = if version == "6" { Family::V6 } else { Family::V4 };
+    Some((family, link, position(family, name)?))
 }
 
 /// The sysctls of a network namespace and their values.
@@ -98,17 +102,17 @@ pub(crate) struct Sysctls {
 
 impl Sysctls {
     pub(crate) fn new() -> Self {
-        let family = |v6| ["all", "default"].map(|link| (link.to_owned(), initial(v6, link))).into();
-        Self { v4: family(false), v6: family(true) }
+        let defaults = |family| ["all", "default"].map(|link| (link.to_owned(), initial(family, link))).into();
+        Self { v4: defaults(Family::V4), v6: defaults(Family::V6) }
     }
 
-    const fn family(&mut self, v6: bool) -> &mut BTreeMap<String, Vec<i32>> {
-        if v6 { &mut self.v6 } else { &mut self.v4 }
+    const fn links_mut(&mut self, family: Family) -> &mut BTreeMap<String, Vec<i32>> {
+        if family.is_v6() { &mut self.v6 } else { &mut self.v4 }
     }
 
     /// Adds the sysctls of a new link, with the values of `default`. Without `ipv6` it gets only the IPv4 sysctls.
     pub(crate) fn add_link(&mut self, link: &str, ipv6: bool) {
-        self.copy_defaults(false, link);
+        self.copy_defaults(Family::V4, link);
         if ipv6 {
             self.add_ipv6(link);
         }
@@ -116,13 +120,13 @@ impl Sysctls {
 
     /// Adds the IPv6 sysctls of a link whose MTU allows IPv6 now.
     pub(crate) fn add_ipv6(&mut self, link: &str) {
-        self.copy_defaults(true, link);
+        self.copy_defaults(Family::V6, link);
     }
 
-    fn copy_defaults(&mut self, v6: bool, link: &str) {
-        let mut values = self.family(v6)["default"].clone();
-        set_exceptions(v6, link, &mut values);
-        self.family(v6).insert(link.to_owned(), values);
+    fn copy_defaults(&mut self, family: Family, link: &str) {
+        let mut values = self.links_mut(family)["default"].clone();
+        set_exceptions(family, link, &mut values);
+        self.links_mut(family).insert(link.to_owned(), values);
     }
 
     /// Removes the sysctls of a deleted link.
@@ -146,8 +150,8 @@ impl Sysctls {
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<i32> {
-        let (v6, link, at) = parse(key)?;
-        Some((if v6 { &self.v6 } else { &self.v4 }).get(link)?[at])
+        let (family, link, at) = parse(key)?;
+        Some((if family.is_v6() { &self.v6 } else { &self.v4 }).get(link)?[at])
     }
 
     /// Whether a sysctl is positive for a link or for `all`.
@@ -163,15 +167,15 @@ impl Sysctls {
     /// Writes a sysctl. `all/forwarding` and `all/disable_ipv6` also change the value of every link.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
         let old = self.get(key).ok_or((ENOENT, ""))?;
-        let (v6, link, at) = parse(key).ok_or((ENOENT, ""))?;
+        let (family, link, at) = parse(key).ok_or((ENOENT, ""))?;
         let value = value.trim().parse().map_err(|_| (EINVAL, ""))?;
-        let name = table(v6)[at].0;
+        let name = table(family)[at].0;
         let changes_all_links = link == "all" && (name == "forwarding" || name == "disable_ipv6");
         // The kernel changes the IPv4 links only if the value of `all` changes (`devinet_sysctl_forward`).
-        if !v6 && changes_all_links && old == value {
+        if !family.is_v6() && changes_all_links && old == value {
             return Ok(());
         }
-        let changed = self.family(v6).iter_mut().filter(|(each, _)| changes_all_links || *each == link);
+        let changed = self.links_mut(family).iter_mut().filter(|(each, _)| changes_all_links || *each == link);
         changed.for_each(|(_, values)| values[at] = value);
         Ok(())
     }
@@ -179,12 +183,15 @@ impl Sysctls {
     /// Returns the sysctls whose values differ from their initial values.
     pub(crate) fn changed(&self) -> Vec<(String, i32)> {
         let mut changed = Vec::new();
-        for (v6, family) in [(false, &self.v4), (true, &self.v6)] {
-            for (link, values) in family {
-                let names = table(v6).iter().map(|(name, _)| name);
-                for ((name, value), initial) in names.zip(values).zip(initial(v6, link)) {
+        for (family, links) in [(Family::V4, &self.v4), (Family::V6, &self.v6)] {
+            for (link, values) in links {
+                let names = table(family).iter().map(|(name, _)| name);
+                for ((name, value), initial) in names.zip(values).zip(initial(family, link)) {
                     if *value != initial {
-                        changed.push((format!("net/ipv{}/conf/{link}/{name}", if v6 { 6 } else { 4 }), *value));
+                        changed.push((
+                            format!("net/ipv{}/conf/{link}/{name}", if family.is_v6() { 6 } else { 4 }),
+                            *value,
+                        ));
                     }
                 }
             }

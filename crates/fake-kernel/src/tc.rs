@@ -119,12 +119,12 @@ fn set_root(root: &mut RootQdisc, wanted: RootQdisc) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Deletes the root queueing discipline if `is_ours` returns `true` for it.
-fn clear(root: &mut RootQdisc, is_ours: impl Fn(&RootQdisc) -> bool) -> Result<(), Refusal> {
+/// Deletes the root queueing discipline if `is_expected` returns `true` for it.
+fn clear(root: &mut RootQdisc, is_expected: impl Fn(&RootQdisc) -> bool) -> Result<(), Refusal> {
     if *root == RootQdisc::Default {
         return Err((ENOENT, ""));
     }
-    if !is_ours(root) {
+    if !is_expected(root) {
         return Err((EINVAL, ""));
     }
     *root = RootQdisc::Default;

@@ -61,7 +61,8 @@ impl KernelState {
             !same_table || (entry.floods_to().is_some() && *old != entry)
         });
         device.fdb.push(entry);
-        let (master, index) = (device.master(), self.index_of(ns, name)?);
+        let master = device.master();
+        let index = self.index_of(ns, name)?;
         if entry.vtep.is_none() {
             // A bridge has one table for all ports. The entry of another port for this MAC address is replaced.
             let ports = self.namespaces.get(&ns).map(|namespace| namespace.ports(master)).unwrap_or_default();
