@@ -205,7 +205,7 @@ impl Kernel for Linux {
     }
 
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
-        let missing = || KernelError::other("use the DNS server", "only plugins have one");
+        let missing = || KernelError::other("use the DNS server", "only CNI plugins can use container DNS");
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));

@@ -28,7 +28,7 @@ impl Serialize for PublicKey {
 impl<'de> Deserialize<'de> for PublicKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
-        bytes.try_into().map(Self).map_err(|_| de::Error::custom("not 32 bytes"))
+        bytes.try_into().map(Self).map_err(|_| de::Error::custom("a WireGuard public key must have 32 bytes"))
     }
 }
 
