@@ -121,7 +121,8 @@ fn among_ports(others: u16) -> Result<(), KernelError> {
     let title =
         format!("{others} published ports, {} KiB of the kernel's memory", kernel_memory().saturating_sub(before));
     heading(&title, &["install", "close", "remove", "close", "nothing", "close"]);
-    let (me, without_ports) = (Owner::new("net0", "c1", "eth0"), Owner::new("net0", "c2", "eth0"));
+    let me = Owner::new("net0", "c1", "eth0");
+    let without_ports = Owner::new("net0", "c2", "eth0");
     for (what, protocol) in [("one more, TCP", Protocol::Tcp), ("one more, UDP", Protocol::Udp)] {
         let mut columns = Columns::default();
         for _ in 0..60 {

@@ -53,7 +53,8 @@ pub(crate) enum InboundConnections {
 impl ForwardAccept {
     /// `record` is the name of the chain of table `inet cnm` that records who needs the rules.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
-        let (comment, chain) = (format!("{COMMENT_PREFIX}{record}"), format!("CNM-{}", OwnerTag::short_hash(record)));
+        let comment = format!("{COMMENT_PREFIX}{record}");
+        let chain = format!("CNM-{}", OwnerTag::short_hash(record));
         Self {
             device,
             subnet,

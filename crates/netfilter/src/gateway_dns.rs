@@ -13,8 +13,8 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, have_all_rules, set};
 use crate::wire::{
-    DataType, Element, Expression, Hook, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Table, TableFamily,
-    Verdict,
+    DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Question, Rule, Selector, Set, Step,
+    Table, TableFamily, Verdict,
 };
 
 /// The table on the host. It is not that of sandboxes, because a container may have container networks of its own.
@@ -23,9 +23,9 @@ const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 
 /// After the chains of firewalls, and after source NAT.
-const LATE_INPUT: Hook = Hook { kind: "filter", number: 1, priority: 200 };
+const LATE_INPUT: Hook = Hook::filter(HookPoint::Input, 200);
 /// Before the table `raw` and connection tracking.
-const EARLY_OUTPUT: Hook = Hook { kind: "filter", number: 3, priority: -350 };
+const EARLY_OUTPUT: Hook = Hook::filter(HookPoint::Output, -350);
 /// The chain that decides which server gets a packet to a gateway.
 const SELECT_SERVER: &str = "select-server";
 /// The chain that rewrites the port of a query.
@@ -72,18 +72,26 @@ impl GatewayRedirection {
         }
 
         let chains = chains(self.port);
-        let (mut nft, _, has_rules) = open(&chains)?;
-        let changes: Option<Vec<Step>> = self.installed.take().filter(|_| has_rules).map(|installed| {
+        let TableState { mut nft, has_rules, .. } = open(&chains)?;
+        let mut changes: Option<Vec<Step>> = None;
+        if let Some(installed) = self.installed.take()
+            && has_rules
+        {
             let deleted = elements_missing_in(&wanted, &installed).into_iter().map(Step::DeleteElement);
-            deleted.chain(elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement)).collect()
-        });
-        let commit = |nft: &mut Nft, steps: &[Step]| steps.chunks(MAX_STEPS).try_for_each(|steps| nft.commit(steps));
-        // A change fails if another program has deleted the same element.
-        if changes.as_ref().is_none_or(|steps| commit(&mut nft, steps).is_err()) {
-            // A deletion would make the first container of the host wait for a grace period.
-            let exists = nft.ask(&[Question::Table(TABLE)])?.answers[0].exists();
-            let deletion = delete_table().into_iter().filter(|_| exists);
-            commit(&mut nft, &deletion.chain(create_table(&chains, &wanted)).collect::<Vec<_>>())?;
+            let added = elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement);
+            changes = Some(deleted.chain(added).collect());
+        }
+
+        // The update fails if another program has deleted one of the elements. Then replace the whole table.
+        let is_updated = changes.as_ref().is_some_and(|steps| commit_in_chunks(&mut nft, steps).is_ok());
+        if !is_updated {
+            let mut steps = Vec::new();
+            // Delete only a table that exists: any deletion makes the container wait for an RCU grace period.
+            if nft.ask(&[Question::Table(TABLE)])?.answers[0].exists() {
+                steps.extend(delete_table());
+            }
+            steps.extend(create_table(&chains, &wanted));
+            commit_in_chunks(&mut nft, &steps)?;
         }
         self.installed = Some(wanted);
 
@@ -103,7 +111,7 @@ impl GatewayRedirection {
             return Ok(true);
         }
 
-        let (mut nft, generation, has_rules) = open(&chains(self.port))?;
+        let TableState { mut nft, generation, has_rules } = open(&chains(self.port))?;
         if has_rules && self.checked == Some(generation) {
             return Ok(true);
         }
@@ -138,11 +146,24 @@ fn close_in_background(nft: Nft) {
     std::thread::spawn(move || drop(nft));
 }
 
-/// Opens a socket. Also returns the generation, and whether all chains have their rules.
-fn open(chains: &[Chain]) -> Result<(Nft, u32, bool), KernelError> {
+/// Commits the steps in as many transactions as the socket's buffer requires.
+fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
+    steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))
+}
+
+/// An open socket, and what the kernel has reported about `table inet cnm-gateway-dns`.
+struct TableState {
+    nft: Nft,
+    generation: u32,
+    /// Whether all chains exist and have all their rules.
+    has_rules: bool,
+}
+
+/// Opens a socket for nf_tables, and looks up the chains.
+fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     let questions: Vec<Question<'_>> = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name)).collect();
     let (nft, view) = Nft::open(&questions)?;
-    Ok((nft, view.generation, have_all_rules(chains, &view.answers)))
+    Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.answers) })
 }
 
 /// The steps that delete the table. They also succeed if it does not exist.
@@ -161,7 +182,8 @@ fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
 
 /// The elements of `clients` that `other` does not have.
 fn elements_missing_in(other: &GatewayClients, clients: &GatewayClients) -> Vec<Element> {
-    let (mut elements, none) = (Vec::new(), BTreeSet::new());
+    let mut elements = Vec::new();
+    let none = BTreeSet::new();
     for (&gateway, containers) in clients {
         let family = Family::of(gateway);
         if !other.contains_key(&gateway) {
@@ -233,7 +255,7 @@ fn select_server(port: u16) -> Vec<Rule> {
             Rule::default().port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"),
         );
     }
-    let other_port = Rule::default().compare(Selector::DPORT, false, DNS_PORT.to_be_bytes().into());
+    let other_port = Rule::default().differs(Selector::DPORT, DNS_PORT.to_be_bytes());
     rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
 
     let to_resolver = Verdict::Goto(TO_RESOLVER.into());
@@ -243,7 +265,10 @@ fn select_server(port: u16) -> Vec<Rule> {
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
     for is_transparent in [0, 1] {
-        let socket = [Expression::SocketTransparent, Expression::Compare { equal: true, bytes: vec![is_transparent] }];
+        let socket = [
+            Expression::SocketTransparent,
+            Expression::Compare { operator: Operator::Equal, bytes: vec![is_transparent] },
+        ];
         rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
     }
     rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));

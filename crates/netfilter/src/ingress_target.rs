@@ -5,7 +5,7 @@
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
-use crate::wire::{Expression, Hook, Nft, Question, Rule, Step, Table, TableFamily};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step, Table, TableFamily};
 
 /// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its
 /// own.
@@ -24,11 +24,13 @@ const CHAIN: &str = "redirect-ingress";
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Question::Table(table)])?;
-    let mut steps: Vec<Step> =
-        view.answers.iter().filter(|answer| answer.exists()).map(|_| Step::DeleteTable(table)).collect();
+    let mut steps = Vec::new();
+    if view.answers[0].exists() {
+        steps.push(Step::DeleteTable(table));
+    }
     if !target.addresses.is_empty() {
         // Called after the chains of iptables in the container: the first chain that redirects a connection decides.
-        let hook = Hook { kind: "nat", number: 0, priority: -99 };
+        let hook = Hook::nat(HookPoint::Prerouting, -99);
         let comment = "published ports of all hosts; made by cnm";
         steps.extend([Step::AddTable(table, comment), Step::AddChain(table, CHAIN.into(), Some(hook))]);
         steps.extend(rules(target).map(|rule| Step::AddRule(table, CHAIN.into(), rule)));

@@ -10,8 +10,8 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, set};
 use crate::wire::{
-    DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Question, Rule, Selector, Set, Step, Table,
-    TableFamily, Verdict, octets,
+    DataType, Element, Expression, FIRST, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Question, Rule, Selector,
+    Set, Step, Table, TableFamily, Verdict, octets,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
@@ -111,14 +111,7 @@ impl PodTable {
     pub fn synchronize(&mut self, rules: &PodRules, elements: &PodElements) -> Result<usize, KernelError> {
         let chains = rules.chains();
         let sets = Vec::from_iter([&NODES4, &NODES6].into_iter().chain(rules.direct_masks.iter().copied().map(direct)));
-        let expected = chains.iter().flat_map(|chain| chain.rules.iter().map(|rule| (&chain.name, &rule.comment)));
-        let is_current = self.written.as_ref() == Some(rules)
-            && self
-                .nft
-                .list_rules(TABLE, None, crate::wire::read_rule)?
-                .iter()
-                .map(|rule| (&rule.chain, &rule.comment))
-                .eq(expected);
+        let is_current = self.written.as_ref() == Some(rules) && self.has_rules(&chains)?;
         if !is_current {
             let table = Step::AddTable(TABLE, "the pod network of Kubernetes; made by cnm");
             self.nft.commit(&Vec::from_iter([table].into_iter().chain(sets.iter().copied().map(Step::AddSet))))?;
@@ -140,6 +133,13 @@ impl PodTable {
         self.nft.commit(&steps)?;
         self.written = Some(rules.clone());
         Ok(count + 1)
+    }
+
+    /// Whether the table has exactly the rules of `chains`, judged by their comments.
+    fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
+        let expected = chains.iter().flat_map(|chain| chain.rules.iter().map(|rule| (&chain.name, &rule.comment)));
+        let existing = self.nft.list_rules(TABLE, None, crate::wire::read_rule)?;
+        Ok(existing.iter().map(|rule| (&rule.chain, &rule.comment)).eq(expected))
     }
 
     /// Replaces some elements by others. Returns the number of changes.
@@ -176,23 +176,25 @@ impl PodRules {
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
         let to_pods = self.pod_cidrs.iter().filter_map(|own| {
-            let (family, gateway) = (Family::of(own.addr()), first_address(*own)?);
-            let foreign = Rule::default().family(family).address(Selector::saddr(family), *own, false);
+            let family = Family::of(own.addr());
+            let gateway = first_address(*own)?;
+            let foreign = Rule::default().family(family).address(Selector::saddr(family), *own, Operator::NotEqual);
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
         // Before the chains of other programs, which could masquerade what is dropped here.
-        let nat = Hook { kind: "nat", number: 4, priority: 98 };
+        let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
 
         if let Some(vxlan) = &self.vxlan {
             // Packets of pods with direct routes do not pass the hook `input`.
-            let (name, number) = if vxlan.is_used { ("prerouting", 0) } else { ("input", 1) };
+            let (name, point) =
+                if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
             let jump = packets.verdict(Verdict::Goto(SENDERS.into())).comment(&format!("vni {}", vxlan.vni));
             chains.extend([
                 chain(SENDERS, None, vxlan.senders()),
-                chain(name, Some(Hook { number, ..Hook::RAW }), vec![jump]),
+                chain(name, Some(Hook { point, ..Hook::RAW }), vec![jump]),
             ]);
         }
         chains
@@ -201,12 +203,15 @@ impl PodRules {
     fn nat(&self) -> Vec<Rule> {
         let unchanged = |rule: Rule, reason: &str| rule.verdict(Verdict::Return).comment(reason);
         let to_pods = |rule: Rule, reason: &str| rule.verdict(Verdict::Goto(TO_PODS.into())).comment(reason);
-        let mut rules = Vec::from_iter(self.vxlan.iter().map(|vxlan| {
-            let forwarded = vxlan.to_node(vxlan.to_port()).saddr_not_local();
-            forwarded.verdict(Verdict::Drop).comment("after masquerading, they would seem to come from this node")
-        }));
+
+        let mut rules = Vec::new();
+        if let Some(vxlan) = &self.vxlan {
+            let forwarded = vxlan.to_node(vxlan.to_port()).saddr_not_local().verdict(Verdict::Drop);
+            rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
+        }
+
         let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
-        let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), true, mark);
+        let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
         rules.push(unchanged(marked, "kube-proxy masquerades it, and removes its mark"));
         rules.extend(self.pod_cidrs.iter().map(|own| unchanged(Rule::default().daddr(*own), "to a pod of this node")));
         rules.push(to_pods(Rule::default().oifname(self.tunnel), &format!("through {}", self.tunnel)));

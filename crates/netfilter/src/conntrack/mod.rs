@@ -17,6 +17,7 @@ use crate::redirection::{HostPort, Redirection};
 /// Returns whether an address belongs to the host. Broadcast and multicast addresses do not.
 pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 
+/// The protocols whose conntrack entries must be deleted when a published port changes.
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes connections to ports that an attachment has published, unless they lead to an endpoint in
@@ -61,18 +62,20 @@ pub(crate) fn delete_without_target(
     wanted: &IngressPorts,
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
-    let none = PortTargets::default();
-    let targets = |port| [earlier, wanted].map(|ports| ports.get(&port).unwrap_or(&none));
+    let no_targets = PortTargets::default();
+
     // The kernel looks through its whole table for each request, so all ports of a family and a protocol are one.
     let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
     for &(protocol, port) in changed {
-        let [earlier, wanted] = targets((protocol, port));
+        let earlier = earlier.get(&(protocol, port)).unwrap_or(&no_targets);
+        let wanted = wanted.get(&(protocol, port)).unwrap_or(&no_targets);
         let lost = earlier.reachable().filter(|target| !wanted.is_reachable(target));
-        let ended = lost.chain(earlier.unreachable.iter().filter(|target| !wanted.contains(target)));
-        let ended: Vec<Family> = ended.map(|target| Family::of(target.ip())).collect();
-        for family in Family::BOTH.into_iter().filter(|family| PROTOCOLS.contains(&protocol) || ended.contains(family))
-        {
-            requests.entry((family, protocol)).or_default().insert(port);
+        let removed = earlier.unreachable.iter().filter(|target| !wanted.contains(target));
+        let families_with_losses: Vec<Family> = lost.chain(removed).map(|target| Family::of(target.ip())).collect();
+        for family in Family::BOTH {
+            if PROTOCOLS.contains(&protocol) || families_with_losses.contains(&family) {
+                requests.entry((family, protocol)).or_default().insert(port);
+            }
         }
     }
 
@@ -81,8 +84,10 @@ pub(crate) fn delete_without_target(
         let mut conntrack = Conntrack::open()?;
         let mut selected = Vec::new();
         for flow in conntrack.flows(family, protocol, &ports)? {
-            let ([earlier, wanted], target) = (targets((protocol, flow.port)), SocketAddr::from(flow.answers_from));
-            let is_wrong = match target.ip() {
+            let earlier = earlier.get(&(protocol, flow.port)).unwrap_or(&no_targets);
+            let wanted = wanted.get(&(protocol, flow.port)).unwrap_or(&no_targets);
+            let target = SocketAddr::from(flow.answers_from);
+            let is_misdirected = match target.ip() {
                 _ if wanted.is_reachable(&target) => {
                     protocol == Protocol::Udp && wanted.standby.contains(&target) && flow.to != target.ip()
                 }
@@ -94,7 +99,9 @@ pub(crate) fn delete_without_target(
                 // An earlier process has redirected it.
                 address => is_ingress_address(address),
             };
-            selected.extend(is_wrong.then_some(flow));
+            if is_misdirected {
+                selected.push(flow);
+            }
         }
         conntrack.delete(&selected)?;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
@@ -12,7 +12,7 @@ use system::trace::Trace;
 
 use crate::errors::refused;
 use crate::socket::NetfilterSocket;
-use crate::wire::be32;
+use crate::wire::{be32, nfproto};
 
 /// `NFNL_SUBSYS_CTNETLINK`.
 const SUBSYSTEM: u16 = 1;
@@ -28,6 +28,20 @@ const STATUS: u16 = 3;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
+
+// The attributes inside a tuple and a filter.
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_FILTER_ORIG_FLAGS: u16 = 1;
+const CTA_FILTER_REPLY_FLAGS: u16 = 2;
+
 /// `IPS_SEEN_REPLY`.
 const SEEN_REPLY: u32 = 1 << 1;
 /// `NLA_F_NESTED`.
@@ -59,7 +73,7 @@ pub(crate) struct Flow {
 }
 
 const fn header(family: Family) -> [u8; HEADER] {
-    [if family.is_v6() { 10 } else { 2 }, 0, 0, 0]
+    [nfproto(family), 0, 0, 0]
 }
 
 /// A socket in the network namespace of the calling thread.
@@ -85,22 +99,25 @@ impl Conntrack {
         ports: &BTreeSet<u16>,
     ) -> Result<Vec<Flow>, KernelError> {
         let wanted = |flow: &Flow| flow.protocol == protocol.number() && ports.contains(&flow.port);
-        let only = ports.first().filter(|_| ports.len() == 1);
+        let single_port = if ports.len() == 1 { ports.first() } else { None };
+
         let fill = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &header(family));
             batch.nest(ORIGINAL, |tuple| {
-                tuple.nest(2, |transport| {
-                    transport.u8(1, protocol.number());
-                    if let Some(port) = only {
-                        transport.attribute(3, &port.to_be_bytes());
+                tuple.nest(CTA_TUPLE_PROTO, |transport| {
+                    transport.u8(CTA_PROTO_NUM, protocol.number());
+                    if let Some(port) = single_port {
+                        transport.attribute(CTA_PROTO_DST_PORT, &port.to_be_bytes());
                     }
                 });
             });
             batch.nest(FILTER, |filter| {
-                filter.u32(1, if only.is_some() { BY_PROTOCOL | BY_PORT } else { BY_PROTOCOL });
-                filter.u32(2, 0);
+                let compared = if single_port.is_some() { BY_PROTOCOL | BY_PORT } else { BY_PROTOCOL };
+                filter.u32(CTA_FILTER_ORIG_FLAGS, compared);
+                filter.u32(CTA_FILTER_REPLY_FLAGS, 0);
             });
         };
+
         let each = |found: &mut Vec<Flow>, message: Message<'_>| found.extend(read(&message).filter(wanted));
         match self.socket.dump(fill, each) {
             // The kernel cannot list connections (no CONFIG_NF_CT_NETLINK).
@@ -122,6 +139,7 @@ impl Conntrack {
                     batch.attribute(ZONE, zone);
                 }
             }
+
             let trace = Trace::start();
             let answers = self.socket.exchange(&batch, |_| {}).map_err(|error| io(&error))?;
             trace.print([format!("delete {} tracked connections", some.len())]);
@@ -140,34 +158,45 @@ impl Conntrack {
 fn read(message: &Message<'_>) -> Option<Flow> {
     let attributes = message.attributes(HEADER);
     let tuple = attributes.find(ORIGINAL)?;
-    let (original, reply) = (Attributes::inside(tuple), Attributes::inside(attributes.find(REPLY)?));
-    let (to, transport) = (addresses(original)?.1, ports(original)?);
-    let (from, answers) = (addresses(reply)?.0, ports(reply)?);
+    let original = Tuple::parse(tuple)?;
+    let reply = Tuple::parse(attributes.find(REPLY)?)?;
     Some(Flow {
-        to,
-        answers_from: (from, answers.1),
+        to: original.destination.ip(),
+        answers_from: (reply.source.ip(), reply.source.port()),
         has_reply: attributes.find(STATUS).map_or(0, be32) & SEEN_REPLY != 0,
-        protocol: transport.0,
-        port: transport.2,
+        protocol: original.protocol,
+        port: original.destination.port(),
         tuple: tuple.to_vec(),
         id: attributes.find(ID)?.to_vec(),
         zone: attributes.find(ZONE).map(<[u8]>::to_vec),
     })
 }
 
-/// Source and destination of a tuple.
-fn addresses(tuple: Attributes<'_>) -> Option<(IpAddr, IpAddr)> {
-    let inside = Attributes::inside(tuple.find(1)?);
-    let v4 = |kind| Some(IpAddr::from(<[u8; 4]>::try_from(inside.find(kind)?).ok()?));
-    let six = |kind| Some(IpAddr::from(<[u8; 16]>::try_from(inside.find(kind)?).ok()?));
-    Some((v4(1).or_else(|| six(3))?, v4(2).or_else(|| six(4))?))
+/// One direction of a tracked connection.
+struct Tuple {
+    protocol: u8,
+    source: SocketAddr,
+    destination: SocketAddr,
 }
 
-/// Protocol, source port and destination port of a tuple.
-fn ports(tuple: Attributes<'_>) -> Option<(u8, u16, u16)> {
-    let inside = Attributes::inside(tuple.find(2)?);
-    let port = |kind| Some(u16::from_be_bytes(inside.find(kind)?.get(..2)?.try_into().ok()?));
-    Some((*inside.find(1)?.first()?, port(2)?, port(3)?))
+impl Tuple {
+    /// Parses `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`. Returns `None` for protocols without ports.
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let tuple = Attributes::inside(bytes);
+        let addresses = Attributes::inside(tuple.find(CTA_TUPLE_IP)?);
+        let transport = Attributes::inside(tuple.find(CTA_TUPLE_PROTO)?);
+        let v4 = |kind| Some(IpAddr::from(<[u8; 4]>::try_from(addresses.find(kind)?).ok()?));
+        let v6 = |kind| Some(IpAddr::from(<[u8; 16]>::try_from(addresses.find(kind)?).ok()?));
+        let port = |kind| Some(u16::from_be_bytes(*transport.find(kind)?.first_chunk()?));
+
+        let source = v4(CTA_IP_V4_SRC).or_else(|| v6(CTA_IP_V6_SRC))?;
+        let destination = v4(CTA_IP_V4_DST).or_else(|| v6(CTA_IP_V6_DST))?;
+        Some(Self {
+            protocol: *transport.find(CTA_PROTO_NUM)?.first()?,
+            source: SocketAddr::new(source, port(CTA_PROTO_SRC_PORT)?),
+            destination: SocketAddr::new(destination, port(CTA_PROTO_DST_PORT)?),
+        })
+    }
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, have_all_rules};
 use crate::wire::{
-    Answer, DataType, Element, Expression, Hook, Key, Nft, Question, Rule, Selector, Set, Step, Table, TableFamily,
-    Value,
+    Answer, DataType, Element, Expression, Hook, HookPoint, Key, Nft, Question, Rule, Selector, Set, Step, Table,
+    TableFamily, Value,
 };
 
 /// The table in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
@@ -92,7 +92,8 @@ impl DnsRedirection {
     /// # Errors
     /// If the kernel refuses it.
     pub fn set(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<(), KernelError> {
-        let (chains, wanted) = (chains(method, targets), elements(targets));
+        let chains = chains(method, targets);
+        let wanted = elements(targets);
         let mut steps = Vec::new();
         if self.method == Some(method) && self.has_rules(&chains)? {
             let known = self.nft.elements(&[&V4, &V6])?;
@@ -108,7 +109,10 @@ impl DnsRedirection {
 
         // With NAT, changing the elements keeps the connections.
         if steps.is_empty() || method == DnsMethod::Stateless {
-            steps = Vec::from_iter(self.method.map(|_| Step::DeleteTable(TABLE)));
+            steps.clear();
+            if self.method.is_some() {
+                steps.push(Step::DeleteTable(TABLE));
+            }
             steps.push(Step::AddTable(TABLE, "DNS questions are answered by cnm-resolver"));
             steps.extend([Step::AddSet(&V4), Step::AddSet(&V6)]);
             steps.extend(chains.iter().flat_map(Chain::create));
@@ -124,7 +128,10 @@ impl DnsRedirection {
     /// # Errors
     /// If the kernel refuses it.
     pub fn delete(&mut self) -> Result<(), KernelError> {
-        self.method.take().map_or(Ok(()), |_| self.nft.commit(&[Step::DeleteTable(TABLE)]))
+        if self.method.take().is_some() {
+            self.nft.commit(&[Step::DeleteTable(TABLE)])?;
+        }
+        Ok(())
     }
 
     /// Whether the queries to all these addresses are redirected.
@@ -135,7 +142,8 @@ impl DnsRedirection {
         let Some(method) = self.method else { return Ok(false) };
         // The sockets do not matter for the keys, and for the number of rules.
         let targets = addresses.iter().map(|address| (*address, SocketAddr::new(*address, 0))).collect();
-        let (chains, wanted) = (chains(method, &targets), elements(&targets));
+        let chains = chains(method, &targets);
+        let wanted = elements(&targets);
 
         let of_chains = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name));
         let questions: Vec<Question<'_>> = of_chains.chain(wanted.iter().map(Question::Element)).collect();
@@ -181,7 +189,7 @@ fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
             .comment("to the resolver's socket in this sandbox")
     };
     // The first chain that redirects a connection decides, so ours comes before those of iptables.
-    let hook = Hook { kind: "nat", number: 3, priority: -101 };
+    let hook = Hook::nat(HookPoint::Output, -101);
     let rules = [(Family::V4, &V4), (Family::V6, &V6)].map(rule).into();
     vec![Chain { table: TABLE, name: CHAIN.into(), hook: Some(hook), rules }]
 }

@@ -9,7 +9,7 @@ use model::{Family, Protocol};
 
 use super::{CHAIN, DNS_PORT, DnsTargets, PROTOCOLS, TABLE, socket_for};
 use crate::nftables::definition::Chain;
-use crate::wire::{Hook, Rule, Selector, Verdict, octets};
+use crate::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict, octets};
 
 /// The chain that rewrites queries.
 pub(super) const QUERIES: &str = "queries";
@@ -17,14 +17,15 @@ pub(super) const QUERIES: &str = "queries";
 const RESPONSES: &str = "responses";
 
 /// Before the table `raw` and connection tracking. The kernel routes the packet again.
-const OUTPUT: Hook = Hook { kind: "route", number: 3, priority: -350 };
-const PREROUTING: Hook = Hook { kind: "filter", number: 0, priority: -350 };
+const OUTPUT: Hook = Hook::route(HookPoint::Output, -350);
+const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
 const LO: u32 = 1;
 
 /// All chains, each after those to which it jumps. Other packets pass one comparison in each base chain.
 pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
-    let (mut queries, mut responses) = (Vec::new(), Vec::new());
+    let mut queries = Vec::new();
+    let mut responses = Vec::new();
     for (&address, &socket) in targets {
         queries.extend(PROTOCOLS.map(|protocol| query(address, socket_for(protocol, socket), protocol)));
         responses.extend(PROTOCOLS.map(|protocol| response(address, socket_for(protocol, socket), protocol)));
@@ -59,10 +60,18 @@ fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
 fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     const CHECKSUM: Option<u32> = Some(2);
-    // Protocol and type of the error; length of the quoted IP header, whose last field is the destination.
-    let (icmp, unreachable, ip_header, length) = if address.is_ipv6() { (58, 1, 40, 16) } else { (1, 3, 20, 4) };
-    let daddr = Selector::Payload { base: 2, offset: ICMP_HEADER + ip_header - length, length };
-    let dport = Selector::Payload { base: 2, offset: ICMP_HEADER + ip_header + 2, length: 2 };
+    const IPPROTO_ICMP: u8 = 1;
+    const IPPROTO_ICMPV6: u8 = 58;
+    const ICMP_DEST_UNREACH: u8 = 3;
+    const ICMPV6_DEST_UNREACH: u8 = 1;
+    let icmp = if address.is_ipv6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP };
+    let unreachable = if address.is_ipv6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
+
+    // The lengths of the quoted IP header and of its last field, the destination address.
+    let ip_header = if address.is_ipv6() { 40 } else { 20 };
+    let length = if address.is_ipv6() { 16 } else { 4 };
+    let daddr = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header - length, length };
+    let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header + 2, length: 2 };
 
     let error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
     let of_socket = error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());

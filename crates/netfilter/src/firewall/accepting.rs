@@ -97,7 +97,7 @@ impl HostFirewall {
             steps.extend(accept::create(nft, &in_iptables, &answers, &forwarding.admin_chain)?);
             Ok((Some(generation), steps))
         })?;
-        accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, false)
+        accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, accept::SubnetState::Known)
     }
 
     /// Installs what iptables needs. nftables is complete already.
@@ -168,6 +168,7 @@ impl HostFirewall {
         let known = self.with_backends(known);
         let known: Vec<&Forwarding> = forwardings(&known).collect();
         let element = owner_element(owner);
+
         let mut answers = match self.nft()? {
             Some(nft) => nft.ask(&[&[Question::Element(&element)], &iptables::QUESTIONS[..]].concat())?.answers,
             None => vec![Answer::Absent],
@@ -185,6 +186,7 @@ impl HostFirewall {
     ) -> Result<(), KernelError> {
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
+
         let (has_elements, answers) = match self.nft()? {
             Some(nft) => {
                 let has_elements = nft.elements(&[&OWNERS])?.iter().any(|element| ruleset::is_of(element, &select));
@@ -210,12 +212,16 @@ impl HostFirewall {
         if has_elements || !programs.is_empty() {
             let _lock = lock_host(LockMode::Exclusive)?;
             errors.add(iptables::remove(self.nft()?, programs, known, select));
-            if let Some(nft) = self.nft()?.filter(|_| has_elements) {
+            if let Some(nft) = self.nft()?
+                && has_elements
+            {
                 errors.add(ruleset::delete_users(nft, select, &delete_accepts(network)));
             }
         }
 
-        if let Some(nft) = self.nft()?.filter(|_| has_elements) {
+        if let Some(nft) = self.nft()?
+            && has_elements
+        {
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
                 // These elements are deleted last, so the next call finds what could not be deleted.

@@ -1,8 +1,9 @@
 //! The state of [`HostFirewall`], and its nftables part.
 
 use firewall_settings::FirewallSettings;
-use model::errno::{ENOENT, EOPNOTSUPP};
+use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner};
+use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
 use crate::firewall::upgrade::upgrade_accepts;
@@ -43,9 +44,9 @@ pub struct HostFirewall {
 }
 
 /// `EINVAL` and `EPROTONOSUPPORT`: the answers of a kernel without nf_tables.
-const WITHOUT_NFTABLES: [i32; 2] = [22, 93];
+const WITHOUT_NFTABLES: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
 /// `ENOENT`, `EOPNOTSUPP` and `EAFNOSUPPORT`: the answers of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
-const WITHOUT_BRIDGES: [i32; 3] = [2, 95, 97];
+const WITHOUT_BRIDGES: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 
 /// The first kernel with values of more than 16 bytes in maps: an IPv6 address and a port.
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
@@ -96,8 +97,8 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&questions)?;
             nft.has_cache = cache::is_enabled();
             *versions = view.answers;
-            let examples = versions.split_off(upgrade::QUESTIONS.len());
-            *has_modules = examples.iter().any(Answer::exists).then_some(Ok(()));
+            let nat_chains = versions.split_off(upgrade::QUESTIONS.len());
+            *has_modules = nat_chains.iter().any(Answer::exists).then_some(Ok(()));
             Ok(nft)
         };
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
@@ -154,7 +155,8 @@ impl HostFirewall {
             _ => None,
         });
         let is_firewall_plugin = admin.is_some();
-        let (admin, accepts) = (admin.unwrap_or(ADMIN_CHAIN), required.accepts());
+        let admin = admin.unwrap_or(ADMIN_CHAIN);
+        let accepts = required.accepts();
         let mut questions = accept::questions(&accepts);
         if !accepts.is_empty() {
             questions.push(ASK_FIREWALLD);
@@ -177,8 +179,10 @@ impl HostFirewall {
         self.note(installed);
         self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_answers);
         self.restore_in_other_tables(&accepts)?;
-        let is_first = installed.has_new_chains || installed.had_loaded_users;
-        accept::create_in_legacy(self.required_nft()?, &accepts, admin, is_first)?;
+
+        let is_new = installed.has_new_chains || installed.had_loaded_users;
+        let state = if is_new { accept::SubnetState::New } else { accept::SubnetState::Known };
+        accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
         if !accepts.is_empty() {
             self.plan_zone(&owner.network, intents, &accepts, last_answers.last());
         }
@@ -189,7 +193,11 @@ impl HostFirewall {
     pub(super) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
         let required = Required::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
-        let Some(nft) = self.required_nft().ok().filter(|_| is_supported) else { return };
+        let Ok(nft) = self.required_nft() else { return };
+        if !is_supported {
+            return;
+        }
+
         // Ignore the error: the backend iptables is also for kernels that lack modules of nftables.
         let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new())).unwrap_or_default();
         self.note(installed);

@@ -64,10 +64,16 @@ impl Firewall for HostFirewall {
 
         // Other calls need not list the users.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
-        let is_unusual = is_conflict || self.has_new_users || self.has_met_loaded_rules || self.has_differences;
-        let is_unusual = is_unusual || self.has_changed_setting;
-        if is_unusual && self.delete_contradicting(owner, intents)? && is_conflict {
-            return self.install_intents(owner, intents);
+        let may_contradict = is_conflict
+            || self.has_new_users
+            || self.has_met_loaded_rules
+            || self.has_differences
+            || self.has_changed_setting;
+        if may_contradict {
+            let has_deleted_chains = self.delete_contradicting(owner, intents)?;
+            if has_deleted_chains && is_conflict {
+                return self.install_intents(owner, intents);
+            }
         }
         result
     }
@@ -196,7 +202,7 @@ impl HostFirewall {
     /// on writing hosts to them.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
-        self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, true))
+        self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
     }
 
     /// Accepts VXLAN packets of an overlay from these hosts only, if ADD has created it with

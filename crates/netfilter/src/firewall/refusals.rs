@@ -11,6 +11,7 @@ use crate::iptables::programs::{Program, Variant, has_legacy_table};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
 use crate::nftables::forwarding::parse_comment;
 use crate::nftables::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
+use crate::wire::attributes::NFTA_DATA_VALUE;
 use crate::wire::{Nft, may_accept_new, octets};
 
 /// A chain that drops the packets of one family by default, and may get accept rules from cnm.
@@ -117,7 +118,9 @@ fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, Ch
     let mut found = Vec::new();
     for chain in ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr()))) {
         let (_, default) = chain.read(nft, Family::of(subnet.addr()))?;
-        found.extend(default.refuses.then_some((chain, default)));
+        if default.refuses {
+            found.push((chain, default));
+        }
     }
     Ok(found)
 }
@@ -129,7 +132,7 @@ fn names_in_rules(device: &str, subnet: IpNet) -> Vec<Vec<u8>> {
     let prefix = &network[..usize::from(subnet.prefix_len()).div_ceil(8)];
     let value = |bytes: &[u8]| {
         let length = u16::try_from(bytes.len() + 4).unwrap_or_default();
-        [&length.to_ne_bytes()[..], &1u16.to_ne_bytes(), bytes].concat()
+        [&length.to_ne_bytes()[..], &NFTA_DATA_VALUE.to_ne_bytes(), bytes].concat()
     };
     vec![[device.as_bytes(), &[0]].concat(), value(prefix), value(&network)]
 }

@@ -24,7 +24,8 @@ const NAT: &str = "nat";
 impl HostFirewall {
     /// See [`Firewall::users`].
     pub(super) fn list_users(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
-        let (mut users, mut comments) = (Vec::new(), Vec::new());
+        let mut users = Vec::new();
+        let mut comments = Vec::new();
         for program in find_programs(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
                 users.extend([host_ports::list_users(tables)?, masquerade::list_users(tables)?].concat());
@@ -52,7 +53,8 @@ impl HostFirewall {
     /// See [`Firewall::remove_rule_owners`].
     pub(super) fn delete_users(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.upgrade()?;
-        let (mut errors, mut redirections) = (Errors::default(), Vec::new());
+        let mut errors = Errors::default();
+        let mut redirections = Vec::new();
         for user in users {
             match user {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
@@ -99,9 +101,8 @@ impl HostFirewall {
         }
 
         // A file of iptables has no mark, and may open the ports that are to stay closed.
-        let closes_ports =
-            |intent: &Intent| matches!(intent, Intent::Forward(one) if one.accepts_published == Some(false));
-        self.has_met_loaded_rules |= all.iter().any(users::is_loaded) || intents.iter().any(closes_ports);
+        let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
+        self.has_met_loaded_rules |= all.iter().any(users::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
     }
 
@@ -127,13 +128,15 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     let recorded = existing_accepts(nft)?;
     let recorded_comments: HashSet<&str> = recorded.iter().map(|accept| accept.comment.as_str()).collect();
 
-    let user = |ForwardAccept { device, subnet, comment, .. }| {
-        let is_replaced = recorded.iter().any(|other| (&other.device, other.subnet) == (&device, subnet));
-        let address = Some(subnet.addr()).filter(|_| subnet.prefix_len() == subnet.max_prefix_len());
-        RuleOwner { id: RuleOwnerId::Subnet { subnet, comment, is_replaced }, device, address, is_traceable: true }
-    };
-    let unrecorded = comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str()));
-    Ok(unrecorded.filter_map(|comment| parse_comment(comment)).map(user).collect())
+    let mut subnets = Vec::new();
+    for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
+        let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
+        let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
+        let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
+        let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
+        subnets.push(RuleOwner { id, device, address, is_traceable: true });
+    }
+    Ok(subnets)
 }
 
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {

@@ -21,8 +21,12 @@ impl HostFirewall {
         let view = nft.ask(&[Question::Table(INET), Question::Table(BRIDGE), Question::Chain(INET, ADMIN)])?;
         let has_admin_rules = view.answers[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
         let mut steps = Vec::new();
-        steps.extend((view.answers[0].exists() && !has_admin_rules).then_some(Step::DeleteTable(INET)));
-        steps.extend(view.answers[1].exists().then_some(Step::DeleteTable(BRIDGE)));
+        if view.answers[0].exists() && !has_admin_rules {
+            steps.push(Step::DeleteTable(INET));
+        }
+        if view.answers[1].exists() {
+            steps.push(Step::DeleteTable(BRIDGE));
+        }
         if !steps.is_empty() {
             nft.commit(&steps)?;
         }

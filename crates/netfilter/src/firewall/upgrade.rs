@@ -28,7 +28,8 @@ pub(super) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     errors.into_result()?;
 
     let mut has_more = true;
-    while std::mem::take(&mut has_more) {
+    while has_more {
+        has_more = false;
         change_all(Some(nft), &programs, FILTER, |_, tables| {
             cni_forward::upgrade(tables, SUBNETS).inspect(|changes| has_more |= !changes.is_empty())
         })?;

@@ -72,15 +72,18 @@ impl HostFirewall {
         table: Option<&Answer>,
     ) {
         let (zone, is_demanded) = zone(intents);
-        // Without a table, firewalld uses iptables.
-        if let Some(handle) = table.and_then(Answer::table).or(is_demanded.then_some(0)) {
-            self.planned_members.push(ZoneMembers {
-                network: network.to_owned(),
-                zone: zone.to_owned(),
-                handle,
-                members: members(accepts),
-            });
-        }
+        let handle = match table.and_then(Answer::table) {
+            Some(handle) => handle,
+            // firewalld has no table if its own backend is iptables.
+            None if is_demanded => 0,
+            None => return,
+        };
+        self.planned_members.push(ZoneMembers {
+            network: network.to_owned(),
+            zone: zone.to_owned(),
+            handle,
+            members: members(accepts),
+        });
     }
 
     /// Adds the subnets of the last installation to their zone, if firewalld has not got them yet.
@@ -154,7 +157,8 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
 
     let mut is_needed = true;
     nft.transact(|nft| {
-        let (generation, mut elements) = (nft.generation()?, elements_of(nft, member)?);
+        let generation = nft.generation()?;
+        let mut elements = elements_of(nft, member)?;
         // During a REPAIR, a DEL can delete the accept rules while firewalld works.
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
@@ -162,8 +166,11 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         let is_loaded = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_loaded(other));
         elements.retain(|other| is_loaded(other) || is_needed && Leaving::parse(other).is_some());
-        let steps = elements.into_iter().map(Step::DeleteElement).chain(is_new.then_some(Step::AddElement(new)));
-        Ok((Some(generation), steps.collect()))
+        let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
+        if is_new {
+            steps.push(Step::AddElement(new));
+        }
+        Ok((Some(generation), steps))
     })?;
     if is_needed { Ok(()) } else { remove_member(nft, member) }
 }
@@ -200,7 +207,8 @@ fn zone_of(element: &Element) -> &str {
 /// The element that replaces `element` until DEL or GC of the network has removed its member from the zone.
 fn leaving_element(element: &Element, network: &str, member: &Member) -> Element {
     let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
-    let (network, zone) = (OwnerTag::network_hash(network), zone_of(element));
+    let network = OwnerTag::network_hash(network);
+    let zone = zone_of(element);
     let comment = format!("{LEAVING_COMMENT}{network} {} {zone}", member.name());
     Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
 }
@@ -229,7 +237,8 @@ fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
 /// The steps that mark the members of deleted accept rules as leaving. They are a part of the transaction that deletes
 /// the rules, so [`remove_leaving`] finds the members also after SIGKILL.
 pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let (elements, mut leaving) = (nft.elements(&[&ZONED])?, BTreeSet::from_iter(members(accepts)));
+    let elements = nft.elements(&[&ZONED])?;
+    let mut leaving = BTreeSet::from_iter(members(accepts));
     leaving.retain(|member| elements.iter().any(|element| is_of(element, member)));
     if leaving.is_empty() {
         return Ok(Vec::new());
@@ -245,7 +254,9 @@ pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
         for element in elements.iter().filter(|element| is_of(element, member) && Leaving::parse(element).is_none()) {
             let new = leaving_element(element, network, member);
             steps.push(Step::DeleteElement(element.clone()));
-            steps.extend(elements.iter().all(|other| other.key != new.key).then_some(Step::AddElement(new)));
+            if elements.iter().all(|other| other.key != new.key) {
+                steps.push(Step::AddElement(new));
+            }
         }
     }
     Ok(steps)
@@ -253,7 +264,8 @@ pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
 
 /// Removes the members that a network has marked as leaving from their zones. Other networks do not wait for that.
 pub(super) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    let (elements, hash) = (nft.elements(&[&ZONED])?, OwnerTag::network_hash(network));
+    let elements = nft.elements(&[&ZONED])?;
+    let hash = OwnerTag::network_hash(network);
     let leaving = elements.iter().filter_map(Leaving::parse).filter(|leaving| leaving.network_hash == hash);
 
     let mut errors = Errors::default();

@@ -67,6 +67,7 @@ pub(crate) fn compare(
     let mut answers = answers.iter();
     let accepts = with_answered_settings(nft, accepts, &mut answers)?;
     let has_ufw = answers.by_ref().take(2).filter(|answer| answer.exists()).count() > 0;
+
     let mut states = answers.map(Answer::chain);
     let mut differences = Vec::new();
     for (family, some) in by_family(&accepts) {
@@ -160,17 +161,26 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> 
 
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
-/// Creates missing rules in the legacy variant if it may drop forwarded packets. If it is the host's `iptables`, the
-/// first endpoint of a subnet (`is_first`) creates them in any case.
+/// Whether a subnet had accept rules before the current call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SubnetState {
+    /// The subnet gets its first endpoint, or its records were loaded from a saved ruleset.
+    New,
+    /// An earlier ADD has set up the subnet.
+    Known,
+}
+
+/// Creates the missing accept rules in `iptables-legacy`, if its chain `FORWARD` may drop packets. If the legacy
+/// variant is the host's default `iptables`, a new subnet always gets the rules.
 pub(crate) fn create_in_legacy(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
     admin: &str,
-    is_first: bool,
+    state: SubnetState,
 ) -> Result<(), KernelError> {
     by_family(accepts).try_for_each(|(family, some)| {
         let program = Program { variant: Variant::Legacy, family };
-        let always = is_first && Program::default(family) == program;
+        let always = state == SubnetState::New && Program::default(family) == program;
         if !always && !has_legacy_table(family, FILTER) {
             return Ok(());
         }
@@ -190,8 +200,8 @@ fn create_missing(
     if is_forbidden(accepts[0].family())? {
         return delete_chains(tables, accepts);
     }
-    let has_first = accepts.iter().any(|accept| accept.is_first);
-    correct(tables, accepts, if has_first { entry_rules(admin).into() } else { Vec::new() })
+    let needs_cni_forward = accepts.iter().any(|accept| accept.is_first);
+    correct(tables, accepts, if needs_cni_forward { entry_rules(admin).into() } else { Vec::new() })
 }
 
 /// Plans the changes after which the subnets have their rules, and the `entry` rules exist.

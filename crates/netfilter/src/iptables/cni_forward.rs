@@ -90,6 +90,13 @@ pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)
     Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
 }
 
+/// Whether to search `CNI-FORWARD`, which can be long, for the accept rules of versions before 0.3.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OutdatedRules {
+    Search,
+    Skip,
+}
+
 /// An attachment in one family.
 #[derive(Debug, Clone, Copy)]
 struct Attachment<'a> {
@@ -105,7 +112,10 @@ impl Attachment<'_> {
 
     /// The bridge, if it has an ingress policy.
     fn bridge(&self) -> Option<&str> {
-        self.forwarding.device.as_deref().filter(|_| self.forwarding.ingress != Ingress::Open)
+        if self.forwarding.ingress == Ingress::Open {
+            return None;
+        }
+        self.forwarding.device.as_deref()
     }
 
     /// The rules of the reference plugin, in the order in which it adds them.
@@ -114,31 +124,42 @@ impl Attachment<'_> {
         rules.extend(self.addresses().flat_map(accept_rules));
         let Some(bridge) = self.bridge().map(quote) else { return rules };
         let policy = self.forwarding.ingress.as_str();
-        let own = comment(&format!("CNI firewall plugin rules (ingressPolicy: {policy})"));
-        let all = comment("CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
-        rules.push(RequiredRule::first(FILTER, FORWARD, &format!("{all} -j {STAGE_1}")));
-        rules.push(RequiredRule::first(FILTER, STAGE_1, &format!("-i {bridge} ! -o {bridge} {own} -j {STAGE_2}")));
+        let policy_comment = comment(&format!("CNI firewall plugin rules (ingressPolicy: {policy})"));
+        let shared_comment = comment("CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
+
+        rules.push(RequiredRule::first(FILTER, FORWARD, &format!("{shared_comment} -j {STAGE_1}")));
+        let leaving_bridge = format!("-i {bridge} ! -o {bridge} {policy_comment} -j {STAGE_2}");
+        rules.push(RequiredRule::first(FILTER, STAGE_1, &leaving_bridge));
         if self.forwarding.ingress == Ingress::Isolated {
-            rules.push(RequiredRule::first(FILTER, STAGE_1, &format!("-i {bridge} -o {bridge} {own} -j DROP")));
+            let within_bridge = format!("-i {bridge} -o {bridge} {policy_comment} -j DROP");
+            rules.push(RequiredRule::first(FILTER, STAGE_1, &within_bridge));
         }
-        rules.push(RequiredRule::last(FILTER, STAGE_1, &format!("{all} -j RETURN")));
-        rules.push(RequiredRule::first(FILTER, STAGE_2, &format!("-o {bridge} {all} -j DROP")));
-        rules.push(RequiredRule::last(FILTER, STAGE_2, &format!("{all} -j RETURN")));
+        rules.push(RequiredRule::last(FILTER, STAGE_1, &format!("{shared_comment} -j RETURN")));
+        rules.push(RequiredRule::first(FILTER, STAGE_2, &format!("-o {bridge} {shared_comment} -j DROP")));
+        rules.push(RequiredRule::last(FILTER, STAGE_2, &format!("{shared_comment} -j RETURN")));
         rules
     }
 
     /// Compares the rules for new connections. Those of earlier versions are searched only if it `may_be_outdated`.
-    fn correct_inbound(&self, tables: &mut Tables<'_>, may_be_outdated: bool) -> Result<Correction, KernelError> {
+    fn correct_inbound(&self, tables: &mut Tables<'_>, outdated: OutdatedRules) -> Result<Correction, KernelError> {
         // The caller reports invalid settings, after the ingress policy is restored.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         if inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
+
         let accepts = Vec::from_iter(self.addresses().map(|net| ForwardAccept { accepts_published, ..published(net) }));
         let mut correction = Forward::read(tables, self.family)?.correct(tables, &Vec::from_iter(&accepts))?;
-        let outdated = if may_be_outdated { outdated_rules(tables)? } else { Vec::new() };
-        for (address, rule) in outdated.into_iter().filter(|(address, _)| self.addresses().any(|own| own == *address)) {
+        if outdated == OutdatedRules::Skip {
+            return Ok(correction);
+        }
+
+        // COMPAT(0.2.0): these rules open published ports before the host's own rules can block them.
+        for (address, rule) in outdated_rules(tables)? {
+            if !self.addresses().any(|attached| attached == address) {
+                continue;
+            }
             correction.differences.push(format!("chain {CNI_FORWARD} accepts {address} before the rules of the host"));
             correction.changes.push(Change::Delete(FILTER, rule));
         }
@@ -149,7 +170,7 @@ impl Attachment<'_> {
     fn compare(&self, tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
         let mut differences =
             Vec::from_iter(tables.missing(self.reference_rules())?.iter().map(RequiredRule::to_string));
-        let inbound = self.correct_inbound(tables, true)?.differences;
+        let inbound = self.correct_inbound(tables, OutdatedRules::Search)?.differences;
         differences.extend(inbound.into_iter().map(|difference| format!("iptables: {difference}")));
         Ok(differences)
     }
@@ -168,7 +189,8 @@ impl Attachment<'_> {
             }
         }
 
-        let mut changes = self.correct_inbound(tables, is_known)?.changes;
+        let outdated = if is_known { OutdatedRules::Search } else { OutdatedRules::Skip };
+        let mut changes = self.correct_inbound(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
         Change::delete_last(&mut changes);
         Ok(changes)
@@ -195,6 +217,7 @@ fn delete(
     let is_removed = |rule: &Rule| rule.comment().and_then(OwnerTag::read).is_some_and(|tag| to_remove(&tag));
     let (removed, kept): (Vec<_>, Vec<_>) =
         tables.rules(FILTER, OWNERS, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
+
     // The address may belong to another attachment by now.
     let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
     let addresses = removed.iter().filter_map(|record| source(&record.rule));
@@ -206,10 +229,12 @@ fn delete(
             accept_rules(*address).map(|required| required.rule).into_iter().chain([outdated_rule(*address)])
         })
         .collect();
+
     let (mut to_delete, others): (Vec<_>, Vec<_>) = tables
         .rules(FILTER, CNI_FORWARD, &|rule| rule.target == Some(Target::Accept))?
         .into_iter()
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
+
     // Attachments of the reference plugin are not in OWNERS. They may need the policy of any bridge.
     let has_unknown = others.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
@@ -218,10 +243,13 @@ fn delete(
     if !has_unknown {
         to_delete.extend(unused_policies(tables, known, &removed, &kept)?);
     }
+
     let is_unused = kept.is_empty() && tables.has_chain(FILTER, OWNERS)?;
     to_delete.extend(removed);
     let mut changes: Vec<Change> = to_delete.into_iter().map(|listed| Change::Delete(FILTER, listed)).collect();
-    changes.extend(is_unused.then(|| Change::DeleteChain(FILTER, OWNERS.to_owned())));
+    if is_unused {
+        changes.push(Change::DeleteChain(FILTER, OWNERS.to_owned()));
+    }
     let published = Vec::from_iter(addresses.into_iter().map(published));
     changes.extend(inbound::delete(tables, &Vec::from_iter(&published))?);
     Ok(changes)
@@ -238,7 +266,8 @@ fn unused_policies(
     let bridges = |records: &[ListedRule]| -> HashSet<String> {
         records.iter().filter_map(|record| Some(record.rule.out_interface.as_ref()?.value.clone())).collect()
     };
-    let (mut unused, needed) = (bridges(removed), bridges(kept));
+    let mut unused = bridges(removed);
+    let needed = bridges(kept);
     unused.extend(known.iter().filter_map(Attachment::bridge).map(str::to_owned));
     let is_unused = |rule: &Rule| {
         let bridge = rule.in_interface.as_ref().or(rule.out_interface.as_ref());

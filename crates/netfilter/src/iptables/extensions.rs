@@ -1,7 +1,7 @@
 //! Matches and targets as structures of the kernel (`linux/netfilter/xt_*.h`). `iptables-nft` puts them into rules of
 //! nf_tables.
 
-use model::Family;
+use model::{Family, Protocol};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::iptables::rule::{Match, Target};
@@ -55,18 +55,18 @@ fn address_at(data: &[u8], offset: usize, family: Family) -> Option<IpAddr> {
 fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     let port = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
     let any = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
-    Some(match protocol {
+    Some(match Protocol::of_number(protocol)? {
         // The first and last source port, then the first and last destination port.
-        6 => Extension::new("tcp", 0, 16, &[(0, &any), (4, &port)]),
-        17 => Extension::new("udp", 0, 16, &[(0, &any), (4, &port)]),
-        132 => {
+        Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &any), (4, &port)]),
+        Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &any), (4, &port)]),
+        Protocol::Sctp => {
             // `XT_SCTP_DEST_PORTS`, and no chunk type, four times.
-            let (flags, none) = (2u32.to_ne_bytes(), [0xff]);
+            let flags = 2u32.to_ne_bytes();
+            let none = [0xff];
             let values: [(usize, &[u8]); 6] =
                 [(0, &port), (268, &none), (271, &none), (274, &none), (277, &none), (284, &flags)];
             Extension::new("sctp", 0, 296, &values)
         }
-        _ => return None,
     })
 }
 
@@ -149,7 +149,8 @@ impl Target {
             Self::Masquerade => Extension::new("MASQUERADE", 0, 24, &[(0, &1u32.to_ne_bytes())]),
             // `NF_NAT_RANGE_MAP_IPS`, the first and last address.
             Self::Snat(source @ IpAddr::V4(_)) => {
-                let (one, address) = (1u32.to_ne_bytes(), octets(*source));
+                let one = 1u32.to_ne_bytes();
+                let address = octets(*source);
                 Extension::new("SNAT", 0, 24, &[(0, &one), (4, &one), (8, &address), (12, &address)])
             }
             Self::Snat(source) => {

@@ -116,11 +116,14 @@ impl<'a> Planner<'a> {
             Hairpin::SameNetwork => vec![format!("-s {} ", target.trunc()), "-s 127.0.0.1/32 ".to_owned()],
             Hairpin::All => vec![String::new()],
         };
+
         let mut rules = Vec::new();
         let mut loopback = Some(self.loopback_rule());
         for port in self.ports() {
             // The ports with a host address come first, and may have a loopback address.
-            rules.extend(loopback.take_if(|_| port.address().is_none()));
+            if port.address().is_none() {
+                rules.extend(loopback.take());
+            }
             let destination = port.address().map(|host| format!("-d {} ", IpNet::from(host))).unwrap_or_default();
             let packets = format!("{destination}-p {0} -m {0} --dport {1}", port.protocol, port.port);
             rules.extend(sources.iter().map(|source| format!("{source}{packets} -j {set_mark}")));
@@ -128,7 +131,9 @@ impl<'a> Planner<'a> {
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
         // Its comment marks the chain of a network without a default route.
-        rules.extend(loopback.filter(|_| !self.publication.has_default_route));
+        if !self.publication.has_default_route {
+            rules.extend(loopback);
+        }
         rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
     }
 
@@ -149,6 +154,7 @@ impl<'a> Planner<'a> {
         let conditions = self.publication.conditions.iter();
         let conditions: Vec<String> =
             conditions.map(|word| if is_plain(word) { word.clone() } else { quote(word) }).collect();
+
         let mut rules = Vec::new();
         for protocol in PROTOCOLS {
             let ports = self.publication.ports.iter().filter(|port| port.protocol == protocol);
@@ -174,6 +180,7 @@ impl<'a> Planner<'a> {
                 "externalSetMarkChain must exist before; which program creates it (kube-proxy: KUBE-MARK-MASQ)?";
             return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
         }
+
         let others = self.other_networks(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
@@ -184,11 +191,13 @@ impl<'a> Planner<'a> {
             changes.extend(tables.create(rules)?);
             return Ok((changes, others.redirections));
         }
+
         if tables.has_chain(NAT, &self.chain)? {
             let old = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
             changes.extend(old.into_iter().map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::Flush(NAT, self.chain.clone()));
         }
+
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.own_rules());
         // Packets from outside get to the first jump.
@@ -202,8 +211,12 @@ impl<'a> Planner<'a> {
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
             rules.extend(from_device.map(again));
         }
+
         let is_one_of_several = !others.redirections.is_empty() || !has_default_route;
-        if let Some(device) = self.publication.device.as_ref().filter(|_| is_one_of_several && !others.is_taken) {
+        if let Some(device) = &self.publication.device
+            && is_one_of_several
+            && !others.is_taken
+        {
             let in_interface = Some(Condition { not: false, value: device.clone() });
             let from_device = |jump: RequiredRule| RequiredRule {
                 place: Place::First,
@@ -212,6 +225,7 @@ impl<'a> Planner<'a> {
             };
             rules.extend(self.jumps().into_iter().map(from_device));
         }
+
         changes.extend(tables.create(rules)?);
         Ok((changes, others.redirections))
     }
@@ -224,16 +238,23 @@ impl<'a> Planner<'a> {
             let key = HostPort { family: self.family, protocol: port.protocol, port: port.port };
             wanted.entry(key).or_default().push(port);
         }
+
         let numbers: HashSet<u16> = wanted.keys().map(|key| key.port).collect();
-        let is_wanted = |one: &Match| matches!(one, Match::DestinationPorts(ports) if ports.iter().any(|port| numbers.contains(port)));
+        let is_wanted = |rule_match: &Match| match rule_match {
+            Match::DestinationPorts(ports) => ports.iter().any(|port| numbers.contains(port)),
+            _ => false,
+        };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
+
         // The chains of other containers and networks, with their comment, and whether all packets to a port get there.
         let mut chains: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
-                chains.entry(chain).or_insert((rule.comment().unwrap_or_default(), false)).1 |= is_unconditional(rule);
+                let (_, unconditional) = chains.entry(chain).or_insert((rule.comment().unwrap_or_default(), false));
+                *unconditional |= is_unconditional(rule);
             }
         }
+
         let same_container = format!("id: {:?}", self.owner.container);
         let mut others = OtherNetworks::default();
         for (chain, (holder, unconditional)) in chains {

@@ -88,15 +88,7 @@ impl Forward {
             let chain = chain_of(accept);
             let existing = tables.rules(FILTER, &chain, &|_| true)?;
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
-            let has_ufw = self.has_ufw.map_or_else(|| is_ufw_active(tables, accept.family()), Ok)?;
-            let opens_ports = match accept.accepts_published {
-                Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
-                Some(setting) => setting,
-                // What 0.3.0 has opened stays open until `cnm upgrade` has chosen the host's setting.
-                None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
-                None => true,
-            };
-            if !opens_ports {
+            if !self.opens_ports(tables, accept, &existing)? {
                 if !existing.is_empty() {
                     correction.differences.push(format!("{subject} must leave them to the host's firewall"));
                     correction.changes.push(Change::Flush(FILTER, chain));
@@ -127,22 +119,50 @@ impl Forward {
         }
 
         let problem = match self.position(INBOUND) {
-            // A refusal that was inserted before CNI-FORWARD stops all responses. Do not let the requests in.
+            // If a rule before CNI-FORWARD drops all packets, no response gets out. Do not let the requests in either.
             _ if self.position(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
         };
-        if let Some(problem) = problem {
-            correction.differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} is {problem}"));
-            let jump = format!("{} -j {INBOUND}", comment("cnm connections to containers"));
-            let jump =
-                RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) };
-            new.extend(self.default.refuses.then_some(jump));
+        let Some(problem) = problem else {
+            correction.changes.extend(tables.create(new)?);
+            return Ok(correction);
+        };
+
+        correction.differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} is {problem}"));
+        if self.default.refuses {
+            new.push(self.jump_to_inbound());
         }
         correction.changes.extend(tables.create(new)?);
-        let old_jumps = self.rules.iter().filter(|listed| problem.is_some() && listed.rule.jump() == Some(INBOUND));
+        let old_jumps = self.rules.iter().filter(|listed| listed.rule.jump() == Some(INBOUND));
         correction.changes.extend(old_jumps.map(|jump| Change::Delete(FILTER, jump.clone())));
         Ok(correction)
+    }
+
+    /// Decides whether cnm accepts new connections to a subnet. `existing` are the rules of its `CNM-IN-…` chain.
+    fn opens_ports(
+        &self,
+        tables: &mut Tables<'_>,
+        accept: &ForwardAccept,
+        existing: &[ListedRule],
+    ) -> Result<bool, KernelError> {
+        let has_ufw = match self.has_ufw {
+            Some(has_ufw) => has_ufw,
+            None => is_ufw_active(tables, accept.family())?,
+        };
+        Ok(match accept.accepts_published {
+            Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
+            Some(setting) => setting,
+            // COMPAT(0.3.0): ports that are open stay open until `cnm upgrade` has chosen the host's setting.
+            None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
+            None => true,
+        })
+    }
+
+    /// Returns the jump from `FORWARD` to [`INBOUND`], placed right before the default of `FORWARD`.
+    fn jump_to_inbound(&self) -> RequiredRule {
+        let jump = format!("{} -j {INBOUND}", comment("cnm connections to containers"));
+        RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) }
     }
 
     /// The subnets whose new connections cnm accepts before the default.
@@ -199,7 +219,10 @@ pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
 /// The rules of a subnet's chain. It also accepts the connections that the subnet opens, unless they are accepted
 /// first.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
-    let inbound = accept_rule(accept, (accept.inbound == InboundConnections::Redirected).then_some(Match::Redirected));
+    let inbound = match accept.inbound {
+        InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),
+        InboundConnections::All => accept_rule(accept, None),
+    };
     if accept.is_first {
         return vec![inbound];
     }

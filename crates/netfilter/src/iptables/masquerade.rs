@@ -33,11 +33,13 @@ pub(crate) struct Masqueraded {
 
 /// The rules for `addresses`, which are all of one family.
 fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
-    let (chain, comment) = (owner.masquerade_chain(), comment(&owner.iptables_comment()));
+    let chain = owner.masquerade_chain();
+    let comment = comment(&owner.iptables_comment());
     let subnets: BTreeSet<IpNet> = addresses.iter().map(IpNet::trunc).collect();
     // The chain may have a MASQUERADE already, for another interface. The ACCEPTs must come before it.
     let accept = |subnet: &IpNet| RequiredRule::first(NAT, &chain, &format!("-d {subnet} {comment} -j ACCEPT"));
     let mut rules: Vec<RequiredRule> = subnets.iter().rev().map(accept).collect();
+
     let multicast = if addresses.iter().any(|one| one.addr().is_ipv6()) { "ff00::/8" } else { "224.0.0.0/4" };
     let target = outbound.map_or_else(|| "MASQUERADE".to_owned(), |address| format!("SNAT --to-source {address}"));
     rules.push(RequiredRule::last(NAT, &chain, &format!("! -d {multicast} {comment} -j {target}")));
@@ -59,6 +61,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         // Old versions of the reference plugin have the whole subnet as source.
         source == Some(address.addr().into()) || source == Some(address.trunc())
     };
+
     let (mut to_delete, others): (Vec<_>, Vec<_>) = tables
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
@@ -68,8 +71,11 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         // Those in chains of other programs.
         to_delete.extend(others);
     }
+
     let mut changes: Vec<Change> = to_delete.into_iter().map(|jump| Change::Delete(NAT, jump)).collect();
-    changes.extend(is_last.then(|| Change::DeleteChain(NAT, chain.to_owned())));
+    if is_last {
+        changes.push(Change::DeleteChain(NAT, chain.to_owned()));
+    }
     Ok(changes)
 }
 
@@ -109,7 +115,8 @@ fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (
 /// The containers that are masqueraded.
 pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let user = |rule: &Rule| {
-        let (owner, address) = (Owner::of_iptables_comment(rule.comment()?)?, rule.source.as_ref()?.value.addr());
+        let owner = Owner::of_iptables_comment(rule.comment()?)?;
+        let address = rule.source.as_ref()?.value.addr();
         (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address, false))
     };
     Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| user(&jump.rule)).collect())

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::{Family, KernelError};
+use model::{Family, KernelError, Protocol};
 use netlink::{Attributes, read_text};
 
 use crate::iptables::change::{Change, ListedRule};
@@ -12,21 +12,20 @@ use crate::iptables::extensions::Extension;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::wire::attributes::*;
 use crate::wire::{
-    self, ESTABLISHED_RELATED, Expression, FIRST, Hook, IPS_DST_NAT, Nft, Question, Selector, Step, Table, TableFamily,
-    Verdict, be32, expressions, rule_handle,
+    self, ESTABLISHED_RELATED, Expression, FIRST, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
+    Question, Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
 };
 
 /// Where the base chains of iptables are hooked in. `iptables-nft` creates them when it is first used.
 pub(crate) fn hook(table: &str, chain: &str) -> Option<Hook> {
-    let (kind, number, priority) = match (table, chain) {
-        ("raw", "PREROUTING") => ("filter", 0, -300),
-        ("nat", "PREROUTING") => ("nat", 0, -100),
-        ("nat", "OUTPUT") => ("nat", 3, -100),
-        ("nat", "POSTROUTING") => ("nat", 4, 100),
-        ("filter", "FORWARD") => ("filter", 2, 0),
-        _ => return None,
-    };
-    Some(Hook { kind, number, priority })
+    match (table, chain) {
+        ("raw", "PREROUTING") => Some(Hook::RAW),
+        ("nat", "PREROUTING") => Some(Hook::nat(HookPoint::Prerouting, -100)),
+        ("nat", "OUTPUT") => Some(Hook::nat(HookPoint::Output, -100)),
+        ("nat", "POSTROUTING") => Some(Hook::nat(HookPoint::Postrouting, 100)),
+        ("filter", "FORWARD") => Some(Hook::FORWARD),
+        _ => None,
+    }
 }
 
 /// A table of the nf_tables variant.
@@ -38,24 +37,27 @@ pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
 pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
     let mut nft = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
-        if let Some(Condition { not, value }) = device {
+        if let Some(condition) = device {
             // Without the NUL at the end, all names that begin like this would match.
-            nft = nft.compare(selector, !not, [value.as_bytes(), &[0]].concat());
+            nft = nft.compare(selector, operator(condition), [condition.value.as_bytes(), &[0]].concat());
         }
     }
     if let Some(number) = rule.protocol {
         nft = nft.l4proto(number).of_protocol(number);
     }
+
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
-        if let Some(Condition { not, value }) = net {
+        if let Some(condition @ Condition { not, value }) = net {
             if Family::of(value.addr()) != family || (*not && value.prefix_len() == 0) {
                 return None;
             }
-            nft = nft.address(selector, *value, !not);
+            nft = nft.address(selector, *value, operator(condition));
         }
     }
-    for one in &rule.matches {
-        nft = nft.then([xtables(false, one.to_kernel(rule.protocol)?)]);
+
+    for rule_match in &rule.matches {
+        let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
+        nft = nft.then([Expression::Xtables { target: false, name, revision: revision.into(), data }]);
     }
     nft = nft.then([Expression::Counter]);
     Some(match &rule.target {
@@ -65,13 +67,15 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         Some(Target::Return) => nft.verdict(Verdict::Return),
         Some(Target::Jump(chain)) => nft.verdict(Verdict::Jump(chain.clone())),
         Some(Target::Goto(chain)) => nft.verdict(Verdict::Goto(chain.clone())),
-        Some(target) => nft.then([xtables(true, target.to_kernel(family)?)]),
+        Some(target) => {
+            let Extension { name, revision, data } = target.to_kernel(family)?;
+            nft.then([Expression::Xtables { target: true, name, revision: revision.into(), data }])
+        }
     })
 }
 
-fn xtables(target: bool, extension: Extension) -> Expression {
-    let Extension { name, revision, data } = extension;
-    Expression::Xtables { target, name, revision: revision.into(), data }
+const fn operator<T>(condition: &Condition<T>) -> Operator {
+    if condition.not { Operator::NotEqual } else { Operator::Equal }
 }
 
 /// The steps of a transaction that makes some changes. Fails if a rule has an option that is not known here.
@@ -87,6 +91,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
                 steps.extend([Step::AddTable(table, ""), create]);
             }
         }
+
         let translate = |rule| {
             let error = || KernelError::other("write a rule of iptables by netlink", "it has an unknown option");
             to_nft(rule, family).ok_or_else(error)
@@ -127,9 +132,11 @@ pub(crate) fn list_rules(
         if !to.is_empty() && !expressions(attributes).last().is_some_and(jumps) {
             return None;
         }
+
         let mut parser = Parser { family, loaded: None, mask: None, rule: Rule::default() };
         expressions(attributes).for_each(|(name, data)| parser.add(name, data));
-        let (chain, handle) = (attributes.find(NFTA_RULE_CHAIN).map(read_text)?, rule_handle(attributes)?);
+        let chain = attributes.find(NFTA_RULE_CHAIN).map(read_text)?;
+        let handle = rule_handle(attributes)?;
         keep(&parser.rule).then_some(ListedRule { chain, handle, rule: parser.rule })
     })
 }
@@ -154,7 +161,8 @@ impl<'a> Parser<'a> {
             b"payload\0" => {
                 let number = |kind| data.find(kind).map(be32);
                 let payload = || {
-                    let (base, offset) = (number(NFTA_PAYLOAD_BASE)?, number(NFTA_PAYLOAD_OFFSET)?);
+                    let base = number(NFTA_PAYLOAD_BASE)?;
+                    let offset = number(NFTA_PAYLOAD_OFFSET)?;
                     Some(Selector::Payload { base, offset, length: number(NFTA_PAYLOAD_LEN)? })
                 };
                 self.load(data.find(NFTA_PAYLOAD_DREG), payload())
@@ -190,13 +198,15 @@ impl<'a> Parser<'a> {
 
     fn compare(&mut self, data: Attributes<'a>) -> Option<()> {
         let not = match be32(data.find(NFTA_CMP_OP)?) {
-            0 => false,
-            1 => true,
+            NFT_CMP_EQ => false,
+            NFT_CMP_NEQ => true,
             _ => return None,
         };
         let bytes = Attributes::inside(data.find(NFTA_CMP_DATA)?).find(NFTA_DATA_VALUE)?;
-        let (mask, loaded) = (self.mask.take(), self.loaded.take()?);
-        let (family, rule) = (self.family, &mut self.rule);
+        let mask = self.mask.take();
+        let loaded = self.loaded.take()?;
+        let family = self.family;
+        let rule = &mut self.rule;
         let is = |selector: Selector| match (selector, loaded) {
             // The length is that of the prefix.
             (Selector::Payload { base, offset, .. }, Selector::Payload { base: b, offset: o, .. }) => {
@@ -204,14 +214,19 @@ impl<'a> Parser<'a> {
             }
             _ => selector == loaded,
         };
+
         // Older versions of iptables load the protocol from the header.
-        let protocol = Selector::Payload { base: 1, offset: if family.is_v6() { 6 } else { 9 }, length: 1 };
+        let protocol =
+            Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 6 } else { 9 }, length: 1 };
         if loaded == Selector::MARK && !not {
             let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
             rule.matches.push(Match::Mark(number(bytes)?, mask.map_or(Some(u32::MAX), number)?));
         } else if let Selector::Ct(_) = loaded {
             // nft(8) writes these forms when it loads its own listing of the rules of iptables.
-            let bits = u32::from_ne_bytes(mask.filter(|_| not && bytes == [0; 4])?.try_into().ok()?);
+            if !not || bytes != [0; 4] {
+                return None;
+            }
+            let bits = u32::from_ne_bytes(mask?.try_into().ok()?);
             rule.matches.push(match (loaded, bits) {
                 (Selector::CT_STATE, ESTABLISHED_RELATED) => Match::Established,
                 (Selector::CT_STATUS, IPS_DST_NAT) => Match::Redirected,
@@ -229,7 +244,7 @@ impl<'a> Parser<'a> {
             rule.out_interface = Some(device(not, bytes)?);
         } else if (loaded == Selector::L4PROTO || loaded == protocol) && !not {
             rule.protocol = bytes.first().copied();
-        } else if loaded == Selector::DPORT && !not && matches!(rule.protocol, Some(6 | 17 | 132)) {
+        } else if loaded == Selector::DPORT && !not && rule.protocol.and_then(Protocol::of_number).is_some() {
             rule.matches.push(Match::DestinationPort(u16::from_be_bytes(bytes.try_into().ok()?)));
         } else {
             return None;
@@ -322,8 +337,9 @@ mod tests {
     #[test]
     fn as_root_rules_of_other_versions_of_iptables_are_read() {
         run_in_new_netns(|| {
-            let (table, chain) = (nft_table(Family::V4, "filter"), "FORWARD".to_owned());
-            let protocol = Selector::Payload { base: 1, offset: 9, length: 1 };
+            let table = nft_table(Family::V4, "filter");
+            let chain = "FORWARD".to_owned();
+            let protocol = Selector::Payload { base: NETWORK_HEADER, offset: 9, length: 1 };
             let port = wire::Rule::default().is(protocol, [6]).is(Selector::DPORT, 80u16.to_be_bytes());
             let second_register = wire::Rule::default().then([Expression::Load(Selector::MARK, FIRST + 1)]);
             let mut nft = Nft::open(&[]).unwrap().0;

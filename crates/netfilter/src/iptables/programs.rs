@@ -101,8 +101,12 @@ impl Program {
 pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
-        programs.extend(nft[family as usize].then_some(Program { variant: Variant::Nft, family }));
-        programs.extend(has_legacy_table(family, table).then_some(Program { variant: Variant::Legacy, family }));
+        if nft[family as usize] {
+            programs.push(Program { variant: Variant::Nft, family });
+        }
+        if has_legacy_table(family, table) {
+            programs.push(Program { variant: Variant::Legacy, family });
+        }
     }
     programs
 }

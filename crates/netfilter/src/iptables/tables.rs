@@ -84,12 +84,16 @@ pub(crate) struct SavedChain<'a> {
 impl<'a> Tables<'a> {
     /// Parses what `iptables-save` prints.
     pub(crate) fn parse(text: &'a str) -> Self {
-        let (mut table, mut chains, mut rules) = ("", Vec::new(), Vec::new());
+        let mut table = "";
+        let mut chains = Vec::new();
+        let mut rules = Vec::new();
         for line in text.lines() {
             // A wrapper may print counters before the rules: `[12:345] -A …`.
             let line = if line.starts_with('[') { line.split_once(' ').map_or(line, |(_, rule)| rule) } else { line };
             let mut words = line.splitn(3, ' ');
-            let [word, second, third] = [(); 3].map(|()| words.next().unwrap_or_default());
+            let word = words.next().unwrap_or_default();
+            let second = words.next().unwrap_or_default();
+            let third = words.next().unwrap_or_default();
             if let Some(name) = word.strip_prefix('*') {
                 table = name;
             } else if let Some(name) = word.strip_prefix(':') {
@@ -183,6 +187,7 @@ impl<'a> Tables<'a> {
                     changes.push(Change::CreateChain(table, name.to_owned()));
                 }
             }
+
             changes.push(match place {
                 Place::First => Change::Insert(table, chain, rule),
                 Place::Last => Change::Append(table, chain, rule),
@@ -272,7 +277,7 @@ pub(crate) struct Iptables<'a> {
 
 impl<'a> Iptables<'a> {
     pub(crate) fn new(program: Program, nft: Option<&'a mut Nft>) -> Self {
-        Self { program, nft: nft.filter(|_| program.variant == Variant::Nft) }
+        Self { program, nft: if program.variant == Variant::Nft { nft } else { None } }
     }
 
     /// What the host calls `iptables` or `ip6tables`.

@@ -32,7 +32,9 @@ fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, Ke
     let jumps = tables.jumps(FILTER, &[FORWARD], CNI_FORWARD)?;
     let mut changes: Vec<Change> = jumps.into_iter().map(|jump| Change::Delete(FILTER, jump)).collect();
     changes.push(Change::DeleteChain(FILTER, CNI_FORWARD.to_owned()));
-    changes.extend(has_admin.then(|| Change::DeleteChain(FILTER, admin.to_owned())));
+    if has_admin {
+        changes.push(Change::DeleteChain(FILTER, admin.to_owned()));
+    }
     Ok(changes)
 }
 
@@ -45,6 +47,7 @@ fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> 
         let is_empty = matches!(&chains[..], [chain] if chain.name == FORWARD && !chain.state.drops)
             && nft.rules(table, FORWARD)?.is_empty()
             && nft.sets(table)?.is_empty();
-        Ok((Some(generation), Vec::from_iter(is_empty.then_some(Step::DeleteTable(table)))))
+        let steps = if is_empty { vec![Step::DeleteTable(table)] } else { Vec::new() };
+        Ok((Some(generation), steps))
     })
 }

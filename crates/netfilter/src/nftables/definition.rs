@@ -192,6 +192,7 @@ impl SharedChain {
         let mut parts = name[kind.prefix.len() + 1..].split(ARGUMENT);
         let rest = parts.next()?;
         let arguments = parts.map(unescape).collect::<Option<_>>()?;
+
         let (device, subnet) = match kind.scope {
             Scope::Interface => (rest, None),
             Scope::Subnet | Scope::AnySubnet => {

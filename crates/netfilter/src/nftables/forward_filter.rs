@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use model::Family;
 
 use crate::nftables::definition::{Base, Chain, INET, USERS, set};
-use crate::wire::{DataType, Expression, Hook, Rule, Selector, Set, Verdict};
+use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Verdict};
 
 /// The name of the base chain.
 const CHAIN: &str = "firewall-forward";
@@ -62,8 +62,8 @@ fn jump_to_admin() -> Rule {
 /// function call.
 fn rules() -> Vec<Rule> {
     const SYN_FLAG: u8 = 2;
-    let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, true).family(Family::V4);
-    let syn = Rule::default().compare_masked(Selector::TCP_FLAGS, vec![SYN_FLAG], true, vec![SYN_FLAG]);
+    let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, Operator::Equal).family(Family::V4);
+    let syn = Rule::default().compare_masked(Selector::TCP_FLAGS, vec![SYN_FLAG], Operator::Equal, vec![SYN_FLAG]);
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),
@@ -86,8 +86,9 @@ fn syn_rules() -> Vec<Rule> {
     // The groups of `model::network_group` and `model::shared_group`.
     const GROUPS: u32 = 0x4000_0000;
     const MASK: u32 = 0xc000_0000;
-    let is_own =
-        |group| Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), true, GROUPS.to_ne_bytes().into());
+    let is_own = |group| {
+        Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
+    };
     let clamp = |rule: Rule| rule.then(Expression::CLAMP_MSS).verdict(Verdict::Return);
     let mut rules = vec![
         is_own(Selector::OIFGROUP).verdict(Verdict::Return).comment("to a container"),

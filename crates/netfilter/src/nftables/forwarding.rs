@@ -85,7 +85,10 @@ pub(super) fn routed_chain(subnet: IpNet) -> SharedChain {
 
 /// The accept rules that a chain records, if it is such a record.
 pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
-    let subnet = chain.subnet.filter(|_| chain.kind.scope == Scope::AnySubnet)?;
+    if chain.kind.scope != Scope::AnySubnet {
+        return None;
+    }
+    let subnet = chain.subnet?;
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };

@@ -7,7 +7,7 @@ use model::Family;
 
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
 use crate::nftables::forward_filter;
-use crate::wire::{DataType, Element, Expression, Hook, Key, Rule, Selector, Set, Verdict, octets};
+use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, octets};
 
 const MULTICAST4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
 const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
@@ -29,7 +29,7 @@ pub(super) static BASE: Base = Base {
             rule.comment("from a subnet with ipMasq")
         };
         let rules = vec![multicast(MULTICAST4), multicast(MULTICAST6), lookup(Family::V4), lookup(Family::V6)];
-        vec![Chain::with_hook("ipmasq-postrouting", Hook { kind: "nat", number: 4, priority: 100 }, rules)]
+        vec![Chain::with_hook("ipmasq-postrouting", Hook::nat(HookPoint::Postrouting, 100), rules)]
     },
 };
 
@@ -51,11 +51,9 @@ pub(super) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
-        let others = address.map(|address| {
-            let change = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
-            Rule::default().then(change).comment("others see this address")
-        });
-        others.map_or_else(Vec::new, |others| rules(chain, others))
+        let Some(address) = address else { return Vec::new() };
+        let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
+        rules(chain, Rule::default().then(snat).comment("others see this address"))
     },
     ..SUBNET
 };

@@ -4,7 +4,7 @@ use model::errno::ENOENT;
 use model::{Family, KernelError};
 
 use crate::nftables::definition::INET;
-use crate::wire::{Expression, Hook, Nft, Question, Rule, Step};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step};
 
 /// Asks for chains that translate addresses. Where one exists, the kernel has the modules.
 pub(crate) const QUESTIONS: [Question<'static>; 2] =
@@ -12,13 +12,13 @@ pub(crate) const QUESTIONS: [Question<'static>; 2] =
 
 /// Fails with the name of the first module that the kernel does not have. Changes nothing, but takes the kernel 10 ms.
 pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {
-    let chain = |name: &str, number| Step::AddChain(INET, name.into(), Some(Hook { kind: "nat", number, priority: 0 }));
+    let chain = |name: &str, point| Step::AddChain(INET, name.into(), Some(Hook::nat(point, 0)));
     let rule = |chain: &str, rule| Step::AddRule(INET, chain.into(), rule);
     let dnat = Rule::default().then([Expression::Immediate(vec![0; 8]), Expression::Dnat { family: Family::V4 }]);
     let (modules, steps): (Vec<&str>, Vec<Step>) = [
         ("nf_tables_inet", Step::AddTable(INET, "")),
-        ("nft_chain_nat", chain("try-prerouting", 0)),
-        ("nft_chain_nat", chain("try-postrouting", 4)),
+        ("nft_chain_nat", chain("try-prerouting", HookPoint::Prerouting)),
+        ("nft_chain_nat", chain("try-postrouting", HookPoint::Postrouting)),
         ("nft_ct", rule("try-prerouting", Rule::default().redirected())),
         ("nft_fib_inet", rule("try-prerouting", Rule::default().daddr_local())),
         ("nft_nat", rule("try-prerouting", dnat)),

@@ -8,7 +8,9 @@ use crate::chain_default::{ChainDefault, Effect};
 use crate::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
 use crate::nftables::definition::INET;
 use crate::nftables::forwarding::with_settings;
-use crate::wire::{Hook, ListedChain, ListedRule, Nft, Question, Rule, Selector, Step, Table, TableFamily, Verdict};
+use crate::wire::{
+    Hook, ListedChain, ListedRule, Nft, Operator, Question, Rule, Selector, Step, Table, TableFamily, Verdict,
+};
 
 /// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
@@ -33,7 +35,8 @@ impl ForwardChain {
         let forwarding = of_hook(Hook::FORWARD).filter_map(|chain| {
             let table = Table::read(TableFamily::of_ip(chain.family)?, chain.table.clone());
             let outputs = of_hook(Hook::OUTPUT).filter(|one| one.family == chain.family && one.table == chain.table);
-            let (name, has_policy_drop) = (chain.name.clone(), chain.state.drops);
+            let name = chain.name.clone();
+            let has_policy_drop = chain.state.drops;
             (table != INET).then(|| Self { table, name, has_policy_drop, outputs: outputs.cloned().collect() })
         });
         Ok(forwarding.collect())
@@ -53,8 +56,14 @@ impl ForwardChain {
         if let Some(is_allowed) = FirewallSettings::read()?.allows_rules_in(&self.table) {
             return Ok(!is_allowed);
         }
+        self.is_kill_switch(nft, family)
+    }
+
+    /// Whether the chain's table also drops the host's own outgoing packets by default, like the kill switch of a VPN.
+    fn is_kill_switch(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         for chain in &self.outputs {
-            if read_chain(nft, self.table, &chain.name, family, chain.state.drops)?.1.refuses {
+            let (_, default) = read_chain(nft, self.table, &chain.name, family, chain.state.drops)?;
+            if default.refuses {
                 return Ok(true);
             }
         }
@@ -171,11 +180,12 @@ fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     };
     // In a table of one family, nft(8) 1.0.6 aborts when it lists a rule that compares the family.
     if table == TableFamily::Inet {
-        (from, to) = (from.family(family), to.family(family));
+        from = from.family(family);
+        to = to.family(family);
     }
 
-    let to = to.address(Selector::daddr(family), accept.subnet, true);
-    let from = from.address(Selector::saddr(family), accept.subnet, true);
+    let to = to.address(Selector::daddr(family), accept.subnet, Operator::Equal);
+    let from = from.address(Selector::saddr(family), accept.subnet, Operator::Equal);
     let rules = match (accept.accepts_published, accept.inbound) {
         (Some(false), _) => vec![from, to.established()],
         (_, InboundConnections::Redirected) => vec![from, to.clone().established(), to.redirected()],

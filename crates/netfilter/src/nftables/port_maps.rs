@@ -10,7 +10,7 @@ use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 
 use crate::nftables::definition::{Base, Chain, INET, set};
 use crate::nftables::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
-use crate::wire::{DataType, Expression, Hook, Rule, Selector, Set, Value, Verdict};
+use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
 /// The label of connections that were sent to an address of the host. It is set before the destination is changed,
 /// because later rules cannot see the first destination. Labels with names are counted from 0, so 126 is not used.
@@ -94,7 +94,6 @@ pub(crate) static BASE: Base = Base {
     ],
     open_chains: &[CONDITIONAL],
     chains: || {
-        let hook = |kind, number, priority| Hook { kind, number, priority };
         let jump = |reason| Rule::default().daddr_local().verdict(Verdict::Jump(PUBLISH.into())).comment(reason);
 
         let label = Rule::default().set_label(TO_HOST).comment("for publish-postrouting");
@@ -107,19 +106,23 @@ pub(crate) static BASE: Base = Base {
             // ports of the reference plugins and the services of kube-proxy come first.
             Chain::with_hook(
                 "publish-prerouting",
-                hook("nat", 0, -99),
+                Hook::nat(HookPoint::Prerouting, -99),
                 vec![jump("from others to an address of the host")],
             ),
-            Chain::with_hook("publish-output", hook("nat", 3, -99), vec![jump("from the host to its own address")]),
+            Chain::with_hook(
+                "publish-output",
+                Hook::nat(HookPoint::Output, -99),
+                vec![jump("from the host to its own address")],
+            ),
             // Called before `postrouting`, because the first chain that masquerades a connection decides.
-            Chain::with_hook("publish-postrouting", hook("nat", 4, 99), masquerade()),
+            Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade()),
             // Called before all chains that redirect, because the first one that does is the last one that is called.
             Chain::with_hook(
                 "publish-loopback-prerouting",
-                hook("nat", 0, -102),
+                Hook::nat(HookPoint::Prerouting, -102),
                 vec![drop_forged(Rule::default().daddr(LOOPBACK))],
             ),
-            Chain::with_hook("publish-loopback-input", hook("filter", 1, -300), input_rules()),
+            Chain::with_hook("publish-loopback-input", Hook::filter(HookPoint::Input, -300), input_rules()),
         ]
     },
 };
@@ -158,7 +161,7 @@ pub(super) fn keep_loopback(family: Family) -> Rule {
         Rule::default().daddr(LOOPBACK).address(
             Selector::daddr(Family::V4),
             IpAddr::from(Ipv4Addr::LOCALHOST).into(),
-            false,
+            Operator::NotEqual,
         )
     };
     rule.verdict(Verdict::Return).comment("other loopback addresses belong to programs of the host")
@@ -169,7 +172,8 @@ pub(super) fn keep_loopback(family: Family) -> Rule {
 fn masquerade() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
-        let (to, from) = (endpoint(Selector::OIFNAME, family), endpoint(Selector::IIFNAME, family));
+        let to = endpoint(Selector::OIFNAME, family);
+        let from = endpoint(Selector::IIFNAME, family);
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST);
 

@@ -55,6 +55,7 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let [first, second] = chains.each_ref().map(|chain| Question::Chain(SPOOF_CHECK, chain));
     let exist: Vec<bool> =
         nft.ask(&[Question::Table(MASQUERADE), first, second])?.answers.iter().map(Answer::exists).collect();
+
     let mut steps = if exist[0] { masquerading(nft, owner)? } else { Vec::new() };
     if exist[1] || exist[2] {
         steps.extend(delete_rules(nft, SPOOF_CHECK, "PREROUTING", |comment| comment == format!("macspoofchk-{id}"))?);

@@ -1,7 +1,7 @@
 //! IPv6 router advertisements of endpoints ([`Intent::DropRouterAdvertisements`](model::Intent)).
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
-use crate::wire::{Hook, Rule, Selector, Verdict};
+use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
 
 /// One rule for the endpoints of all networks.
 pub(super) static BASE: Base = Base {
@@ -19,7 +19,7 @@ pub(super) static BASE: Base = Base {
             .is(Selector::PROTOCOL, IPV6)
             .l4proto(ICMPV6)
             .is(Selector::ICMP_TYPE, [ROUTER_ADVERTISEMENT])
-            .compare_masked(Selector::IIFGROUP, MASK.to_ne_bytes().into(), true, GROUPS.to_ne_bytes().into())
+            .compare_masked(Selector::IIFGROUP, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
             .verdict(Verdict::Drop)
             .comment("containers do not configure each other");
         vec![Chain { table: BRIDGE, ..Chain::with_hook("router-advertisements-prerouting", Hook::RAW, vec![rule]) }]

@@ -192,7 +192,8 @@ fn plan_element(
     mut existing: Option<Element>,
     steps: &[Step],
 ) -> Result<Vec<Step>, KernelError> {
-    if wanted.end.is_some() && wanted.verdict.is_none() && !existing.as_ref().is_some_and(|one| is_same(one, &wanted)) {
+    let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
+    if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
         // A range without a chain has no owner. DEL of version 0.2.0 leaves it behind.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);

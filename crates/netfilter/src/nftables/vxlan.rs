@@ -96,6 +96,7 @@ impl Overlay {
             (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
             (Rule::default().lookup(&[Selector::IIFNAME], devices), "from any host behind the interface"),
         ];
+
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
         let others = Rule::default().daddr_local().verdict(Verdict::Drop);
         rules.push(others.comment("others would send frames into the overlay"));

@@ -33,8 +33,14 @@ impl Wanted {
         let mut senders = match from {
             VxlanSenders::Device(device) => vec![interface(devices, device)],
             VxlanSenders::Hosts { hosts, device } => {
-                let device = device.iter().filter(|_| hosts.iter().any(IpAddr::is_ipv6));
-                device.map(|device| interface(underlays6, device)).chain(overlay.hosts(hosts)).collect()
+                let mut senders = Vec::new();
+                if let Some(device) = device
+                    && hosts.iter().any(IpAddr::is_ipv6)
+                {
+                    senders.push(interface(underlays6, device));
+                }
+                senders.extend(overlay.hosts(hosts));
+                senders
             }
             VxlanSenders::Dynamic { control_plane, devices: names } => {
                 let senders = names.iter().flat_map(|name| [devices, underlays6].map(|set| interface(set, name)));
@@ -42,6 +48,7 @@ impl Wanted {
                 return Self { overlay, registration, senders: senders.collect() };
             }
         };
+
         senders.sort_by(|one, two| one.key.cmp(&two.key));
         senders.dedup();
         let all: Vec<String> = senders.iter().map(ToString::to_string).collect();
@@ -60,13 +67,15 @@ impl Wanted {
     /// The generation, and the steps that create what is missing. The registration is the last one.
     fn plan(&self, nft: &mut Nft, network: &str) -> Result<(u32, Vec<Step>), KernelError> {
         let Self { overlay, registration, senders } = self;
-        let (chain, required) = (overlay.chain(), self.required());
+        let chain = overlay.chain();
+        let required = self.required();
         let mut seen = look_up(nft, &required, &[Question::Chain(INET, &chain.name)])?;
         let mut steps = seen.create_chains(nft)?;
         let found = seen.elements.pop().and_then(|(_, found)| found);
         // Its rules, and the one that jumps to it.
         let uses = seen.answers.first().and_then(Answer::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
+
         match &found {
             None if upgrade::overlays::has(nft, network)? => return Ok((seen.generation, Vec::new())),
             Some(found) if found.comment == registration.comment && is_whole => return Ok((seen.generation, steps)),
@@ -75,6 +84,7 @@ impl Wanted {
             }
             Some(_) | None => {}
         }
+
         if !is_whole {
             steps.extend(overlay.create(nft)?);
         }
@@ -122,10 +132,10 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     fn place(element: &Element) -> (&str, &[u8]) {
         (element.set.name, &element.key)
     }
-    let (found, wanted): (HashSet<_>, HashSet<_>) =
-        (existing.iter().map(place).collect(), senders.iter().map(place).collect());
-    let missing = senders.iter().filter(|one| !found.contains(&place(one)));
-    let stale = existing.iter().filter(|one| !wanted.contains(&place(one)));
+    let existing_keys: HashSet<_> = existing.iter().map(place).collect();
+    let wanted_keys: HashSet<_> = senders.iter().map(place).collect();
+    let missing = senders.iter().filter(|sender| !existing_keys.contains(&place(sender)));
+    let stale = existing.iter().filter(|sender| !wanted_keys.contains(&place(sender)));
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
@@ -145,6 +155,7 @@ pub(crate) fn set_hosts(
     let place = overlay.registration(String::new());
     let Senders { hosts4, hosts6, devices, .. } = Senders::of(overlay);
     let senders = overlay.hosts(hosts);
+
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
@@ -155,9 +166,12 @@ pub(crate) fn set_hosts(
             if registration.is_some() {
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
+
             is_complete = steps.len() <= MAX_STEPS;
             steps.truncate(MAX_STEPS);
-            if let Some(registration) = registration.filter(|_| !steps.is_empty()) {
+            if let Some(registration) = registration
+                && !steps.is_empty()
+            {
                 steps.extend([Step::DeleteElement(registration.clone()), Step::AddElement(registration)]);
             }
             Ok((Some(generation), steps))

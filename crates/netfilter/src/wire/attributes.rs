@@ -117,5 +117,13 @@ pub(crate) const NFTA_TARGET_INFO: u16 = 3;
 pub(crate) const NFTA_GEN_ID: u16 = 1;
 pub(crate) const NFTA_GEN_PROC_NAME: u16 = 3;
 
+// Values of attributes.
+pub(crate) const NF_DROP: u32 = 0;
+pub(crate) const NF_ACCEPT: u32 = 1;
+pub(crate) const NFT_CMP_EQ: u32 = 0;
+pub(crate) const NFT_CMP_NEQ: u32 = 1;
+pub(crate) const NFT_CT_LABELS: u32 = 13;
+pub(crate) const NFT_REG_VERDICT: u32 = 0;
+
 /// `linux/netfilter/nfnetlink.h`
 pub(crate) const NFNL_BATCH_GENID: u16 = 1;

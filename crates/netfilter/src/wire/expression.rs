@@ -16,6 +16,21 @@ pub(crate) const fn register(offset: usize) -> u32 {
     (if offset.is_multiple_of(16) { FIRST as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
 
+/// `NFT_PAYLOAD_LL_HEADER`: the Ethernet header.
+const LINK_HEADER: u32 = 0;
+/// `NFT_PAYLOAD_NETWORK_HEADER`: the IPv4 or IPv6 header.
+pub(crate) const NETWORK_HEADER: u32 = 1;
+/// `NFT_PAYLOAD_TRANSPORT_HEADER`: the header of TCP, UDP, SCTP or ICMP.
+pub(crate) const TRANSPORT_HEADER: u32 = 2;
+
+/// The operator of a comparison in a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub(crate) enum Operator {
+    Equal = NFT_CMP_EQ,
+    NotEqual = NFT_CMP_NEQ,
+}
+
 /// A value of a packet or its connection that a rule can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selector {
@@ -48,31 +63,31 @@ impl Selector {
     pub(crate) const CT_STATE: Self = Self::Ct(0);
     pub(crate) const CT_DIRECTION: Self = Self::Ct(1);
     pub(crate) const CT_STATUS: Self = Self::Ct(2);
-    pub(crate) const CT_LABEL: Self = Self::Ct(13);
+    pub(crate) const CT_LABEL: Self = Self::Ct(NFT_CT_LABELS);
     /// `ct original proto-dst`: the destination port before NAT.
     pub(crate) const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);
-    pub(crate) const ETHER_DADDR: Self = Self::Payload { base: 0, offset: 0, length: 6 };
-    pub(crate) const ETHER_SADDR: Self = Self::Payload { base: 0, offset: 6, length: 6 };
-    pub(crate) const ICMP_TYPE: Self = Self::Payload { base: 2, offset: 0, length: 1 };
+    pub(crate) const ETHER_DADDR: Self = Self::Payload { base: LINK_HEADER, offset: 0, length: 6 };
+    pub(crate) const ETHER_SADDR: Self = Self::Payload { base: LINK_HEADER, offset: 6, length: 6 };
+    pub(crate) const ICMP_TYPE: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 0, length: 1 };
     /// The source port of TCP, UDP and SCTP.
-    pub(crate) const SPORT: Self = Self::Payload { base: 2, offset: 0, length: 2 };
+    pub(crate) const SPORT: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 0, length: 2 };
     /// The destination port of TCP, UDP and SCTP.
-    pub(crate) const DPORT: Self = Self::Payload { base: 2, offset: 2, length: 2 };
-    pub(crate) const TCP_FLAGS: Self = Self::Payload { base: 2, offset: 13, length: 1 };
+    pub(crate) const DPORT: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 2, length: 2 };
+    pub(crate) const TCP_FLAGS: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 13, length: 1 };
     /// The VNI of a VXLAN packet and the reserved byte after it, `@th,96,32`: behind the 8 bytes of the UDP header and
     /// 4 of the VXLAN header.
-    pub(crate) const VNI: Self = Self::Payload { base: 2, offset: 12, length: 4 };
+    pub(crate) const VNI: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 12, length: 4 };
 
     /// `ip saddr` or `ip6 saddr`.
     pub(crate) const fn saddr(family: Family) -> Self {
         let (offset, length) = if family.is_v6() { (8, 16) } else { (12, 4) };
-        Self::Payload { base: 1, offset, length }
+        Self::Payload { base: NETWORK_HEADER, offset, length }
     }
 
     /// `ip daddr` or `ip6 daddr`.
     pub(crate) const fn daddr(family: Family) -> Self {
         let (offset, length) = if family.is_v6() { (24, 16) } else { (16, 4) };
-        Self::Payload { base: 1, offset, length }
+        Self::Payload { base: NETWORK_HEADER, offset, length }
     }
 }
 
@@ -104,7 +119,7 @@ pub(crate) enum Expression {
     Mask(Vec<u8>),
     /// Compares the first register with bytes.
     Compare {
-        equal: bool,
+        operator: Operator,
         bytes: Vec<u8>,
     },
     /// Looks the first register up in a set. In a map it takes the verdict, or loads the data into the first register.
@@ -251,7 +266,7 @@ impl Expression {
                     numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
                 }
                 // Of the network header, only addresses are changed. The checksums of TCP and UDP cover them.
-                if base == 1 {
+                if base == NETWORK_HEADER {
                     numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
                 }
             }
@@ -268,8 +283,8 @@ impl Expression {
                 data.nest(NFTA_BITWISE_MASK, |value| value.attribute(NFTA_DATA_VALUE, mask));
                 data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]));
             }
-            Self::Compare { equal, bytes } => {
-                numbers(&[(NFTA_CMP_SREG, FIRST), (NFTA_CMP_OP, u32::from(!equal))]);
+            Self::Compare { operator, bytes } => {
+                numbers(&[(NFTA_CMP_SREG, FIRST), (NFTA_CMP_OP, *operator as u32)]);
                 data.nest(NFTA_CMP_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
             Self::Lookup(set) => {
@@ -280,8 +295,7 @@ impl Expression {
                 }
                 match set.value {
                     Value::None | Value::Timeout(_) => {}
-                    // The register of the verdict.
-                    Value::Verdict => data.be32(NFTA_LOOKUP_DREG, 0),
+                    Value::Verdict => data.be32(NFTA_LOOKUP_DREG, NFT_REG_VERDICT),
                     Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST),
                 }
             }
@@ -303,9 +317,9 @@ impl Expression {
                 numbers(&[(NFTA_IMMEDIATE_DREG, FIRST)]);
                 data.nest(NFTA_IMMEDIATE_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
-            Self::SetLabels => numbers(&[(NFTA_CT_KEY, 13), (NFTA_CT_SREG, FIRST)]),
+            Self::SetLabels => numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST)]),
             Self::Verdict(verdict) => {
-                numbers(&[(NFTA_IMMEDIATE_DREG, 0)]);
+                numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);
                 verdict.write(data, NFTA_IMMEDIATE_DATA);
             }
             Self::Masquerade => {}
@@ -350,6 +364,6 @@ impl Expression {
 }
 
 /// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
-pub(super) const fn nfproto(family: Family) -> u8 {
+pub(crate) const fn nfproto(family: Family) -> u8 {
     if family.is_v6() { 10 } else { 2 }
 }

@@ -13,9 +13,11 @@ mod set;
 mod socket;
 mod step;
 
-pub(crate) use expression::{Expression, FIRST, Selector, register};
+pub(crate) use expression::{
+    Expression, FIRST, NETWORK_HEADER, Operator, Selector, TRANSPORT_HEADER, nfproto, register,
+};
 pub(crate) use notification::{Event, Notification};
-pub(crate) use object::{Hook, Table, TableFamily, Verdict};
+pub(crate) use object::{Hook, HookPoint, Table, TableFamily, Verdict};
 pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{
     ChainState, ListedChain, ListedRule, be32, expressions, may_accept_new, rule as read_rule, rule_handle, verdict,

@@ -66,32 +66,56 @@ impl fmt::Display for Table {
     }
 }
 
+/// A point on the path of a packet at which netfilter calls base chains: `NF_INET_*`, or `NF_BR_*` for bridges.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HookPoint {
+    Prerouting = 0,
+    Input = 1,
+    Forward = 2,
+    Output = 3,
+    Postrouting = 4,
+}
+
 /// The hook of a base chain: where the kernel calls it for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hook {
     /// `nat` or `filter`.
     pub(crate) kind: &'static str,
-    /// `NF_INET_*` or `NF_BR_*`.
-    pub(crate) number: u32,
+    pub(crate) point: HookPoint,
     /// Chains with a lower priority are called first.
     pub(crate) priority: i32,
 }
 
 impl Hook {
     /// Filters forwarded packets.
-    pub(crate) const FORWARD: Self = Self { kind: "filter", number: 2, priority: 0 };
+    pub(crate) const FORWARD: Self = Self::filter(HookPoint::Forward, 0);
     /// Filters the packets that the host sends.
-    pub(crate) const OUTPUT: Self = Self { kind: "filter", number: 3, priority: 0 };
+    pub(crate) const OUTPUT: Self = Self::filter(HookPoint::Output, 0);
     /// Filters incoming packets before connection tracking.
-    pub(crate) const RAW: Self = Self { kind: "filter", number: 0, priority: -300 };
+    pub(crate) const RAW: Self = Self::filter(HookPoint::Prerouting, -300);
+
+    /// `type filter hook <point> priority <priority>`.
+    pub(crate) const fn filter(point: HookPoint, priority: i32) -> Self {
+        Self { kind: "filter", point, priority }
+    }
+
+    /// `type nat hook <point> priority <priority>`.
+    pub(crate) const fn nat(point: HookPoint, priority: i32) -> Self {
+        Self { kind: "nat", point, priority }
+    }
+
+    /// `type route hook <point> priority <priority>`.
+    pub(crate) const fn route(point: HookPoint, priority: i32) -> Self {
+        Self { kind: "route", point, priority }
+    }
 
     /// Writes the attributes that make a chain a base chain. Its policy is accept.
     pub(super) fn write(self, batch: &mut Batch) {
         batch.nest(NFTA_CHAIN_HOOK, |hook| {
-            hook.be32(NFTA_HOOK_HOOKNUM, self.number);
+            hook.be32(NFTA_HOOK_HOOKNUM, self.point as u32);
             hook.be32(NFTA_HOOK_PRIORITY, self.priority.cast_unsigned());
         });
-        batch.be32(NFTA_CHAIN_POLICY, 1);
+        batch.be32(NFTA_CHAIN_POLICY, NF_ACCEPT);
         batch.text(NFTA_CHAIN_TYPE, self.kind);
     }
 }

@@ -6,7 +6,7 @@ use crate::wire::attributes::*;
 use crate::wire::message::{MessageType, begin};
 use crate::wire::object::Table;
 use crate::wire::read::{self, ChainState};
-use crate::wire::set::Element;
+use crate::wire::set::{Element, ElementPart};
 
 /// An object to ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Question<'_> {
             }
             Self::Element(element) => {
                 begin(batch, MessageType::GetElement, flags::ACK, element.set.table);
-                element.write(batch, false);
+                element.write(batch, ElementPart::Key);
             }
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct ListedChain {
 impl ListedChain {
     /// Whether it is a base chain with the type and the number of `hook`, at any priority.
     pub(crate) fn has_hook(&self, hook: Hook) -> bool {
-        self.hook.as_ref().is_some_and(|(kind, number)| kind == hook.kind && *number == hook.number)
+        self.hook.as_ref().is_some_and(|(kind, number)| kind == hook.kind && *number == hook.point as u32)
     }
 }
 
@@ -101,7 +101,8 @@ pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
     let attributes = message.attributes(HEADER);
     ChainState {
         uses: attributes.find(NFTA_CHAIN_USE).map_or(0, be32),
-        drops: attributes.find(NFTA_CHAIN_HOOK).is_some() && attributes.find(NFTA_CHAIN_POLICY).map(be32) == Some(0),
+        drops: attributes.find(NFTA_CHAIN_HOOK).is_some()
+            && attributes.find(NFTA_CHAIN_POLICY).map(be32) == Some(NF_DROP),
     }
 }
 
@@ -125,7 +126,9 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
 
 /// The effect of a rule that ends with `verdict`.
 fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
-    let (mut rejects, mut has_limit, mut has_other) = (false, false, false);
+    let mut rejects = false;
+    let mut has_limit = false;
+    let mut has_other = false;
     let partial_rejection = find_partial_rejection(rule);
     // The hidden condition is a load and a comparison.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
@@ -172,7 +175,6 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
 /// and has no condition like `ct state established,related`.
 pub(crate) fn may_accept_new(attributes: Attributes<'_>) -> bool {
     const NEW_OR_UNTRACKED: u32 = 8 | 64;
-    const NFT_CMP_NEQ: u32 = 1;
     let all = Vec::from_iter(expressions(attributes));
     let excludes_new = all.windows(3).any(|condition| {
         let [(b"ct\0", ct), (b"bitwise\0", bitwise), (b"cmp\0", cmp)] = *condition else { return false };

@@ -8,7 +8,7 @@ use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
-use crate::wire::expression::{Expression, FIRST, Selector, nfproto, register};
+use crate::wire::expression::{Expression, FIRST, Operator, Selector, nfproto, register};
 use crate::wire::object::{Verdict, comment_data};
 use crate::wire::set::{Key, Set, octets};
 
@@ -38,25 +38,25 @@ impl Rule {
     }
 
     /// `<selector> <bytes>`, or `<selector> != <bytes>`.
-    pub(crate) fn compare(self, selector: Selector, equal: bool, bytes: Vec<u8>) -> Self {
-        self.then([Expression::Load(selector, FIRST), Expression::Compare { equal, bytes }])
+    pub(crate) fn compare(self, selector: Selector, operator: Operator, bytes: Vec<u8>) -> Self {
+        self.then([Expression::Load(selector, FIRST), Expression::Compare { operator, bytes }])
     }
 
     /// `<selector> <bytes>`.
     pub(crate) fn is(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
-        self.compare(selector, true, bytes.into())
+        self.compare(selector, Operator::Equal, bytes.into())
     }
 
     /// `<selector> & <mask> == <bytes>`, or `!=`.
-    pub(crate) fn compare_masked(self, selector: Selector, mask: Vec<u8>, equal: bool, bytes: Vec<u8>) -> Self {
+    pub(crate) fn compare_masked(self, selector: Selector, mask: Vec<u8>, operator: Operator, bytes: Vec<u8>) -> Self {
         let load = Expression::Load(selector, FIRST);
-        self.then([load, Expression::Mask(mask), Expression::Compare { equal, bytes }])
+        self.then([load, Expression::Mask(mask), Expression::Compare { operator, bytes }])
     }
 
     /// `<selector> & <mask> != 0`, which nft(8) writes as `ct state established,related`, for example.
     fn has(self, selector: Selector, mask: Vec<u8>) -> Self {
         let zero = vec![0; mask.len()];
-        self.compare_masked(selector, mask, false, zero)
+        self.compare_masked(selector, mask, Operator::NotEqual, zero)
     }
 
     /// `meta nfproto ipv4` or `ipv6`.
@@ -71,7 +71,7 @@ impl Rule {
 
     /// `<selector> != <bytes>`.
     pub(crate) fn differs(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
-        self.compare(selector, false, bytes.into())
+        self.compare(selector, Operator::NotEqual, bytes.into())
     }
 
     /// `udp dport <port>`, or the like.
@@ -86,12 +86,16 @@ impl Rule {
 
     /// `udp dport set <port>`, or the like.
     pub(crate) fn set_port(self, protocol: Protocol, field: Selector, port: u16) -> Self {
-        self.set(field, port.to_be_bytes(), Some(if protocol == Protocol::Udp { 6 } else { 16 }))
+        const UDP_CHECKSUM_OFFSET: u32 = 6;
+        const TCP_CHECKSUM_OFFSET: u32 = 16;
+        let checksum = if protocol == Protocol::Udp { UDP_CHECKSUM_OFFSET } else { TCP_CHECKSUM_OFFSET };
+        self.set(field, port.to_be_bytes(), Some(checksum))
     }
 
     /// `ip daddr set <address>`, or the like.
     pub(crate) fn set_address(self, field: Selector, address: IpAddr) -> Self {
-        self.set(field, octets(address), address.is_ipv4().then_some(10))
+        const IPV4_CHECKSUM_OFFSET: u32 = 10;
+        self.set(field, octets(address), address.is_ipv4().then_some(IPV4_CHECKSUM_OFFSET))
     }
 
     /// `iifname "<device>"`.
@@ -107,17 +111,17 @@ impl Rule {
     /// `ip saddr <net>` or `ip6 saddr <net>` in a table of the family inet.
     pub(crate) fn saddr(self, net: IpNet) -> Self {
         let family = Family::of(net.addr());
-        self.family(family).address(Selector::saddr(family), net, true)
+        self.family(family).address(Selector::saddr(family), net, Operator::Equal)
     }
 
     /// `ip daddr <net>` or `ip6 daddr <net>` in a table of the family inet.
     pub(crate) fn daddr(self, net: IpNet) -> Self {
         let family = Family::of(net.addr());
-        self.family(family).address(Selector::daddr(family), net, true)
+        self.family(family).address(Selector::daddr(family), net, Operator::Equal)
     }
 
     /// An address of the header is in a net, or is not.
-    pub(crate) fn address(self, selector: Selector, net: IpNet, equal: bool) -> Self {
+    pub(crate) fn address(self, selector: Selector, net: IpNet, operator: Operator) -> Self {
         let address = octets(net.network());
         let length = usize::from(net.prefix_len());
         match selector {
@@ -125,9 +129,9 @@ impl Rule {
             // If the prefix ends with a byte, nft(8) loads only its bytes and needs no mask.
             Selector::Payload { base, offset, .. } if length.is_multiple_of(8) => {
                 let prefix = Selector::Payload { base, offset, length: (length / 8) as u32 };
-                self.compare(prefix, equal, address[..length / 8].to_vec())
+                self.compare(prefix, operator, address[..length / 8].to_vec())
             }
-            selector => self.compare_masked(selector, octets(net.netmask()), equal, address),
+            selector => self.compare_masked(selector, octets(net.netmask()), operator, address),
         }
     }
 
@@ -147,15 +151,13 @@ impl Rule {
     }
 
     /// Loads a key of a set into the first registers.
-    fn load_key(self, selectors: &[Selector], set: &Set) -> Self {
+    fn load_key(mut self, selectors: &[Selector], set: &Set) -> Self {
         let mut offset = 0;
-        let load = selectors.iter().zip(set.key).map(|(selector, part)| {
-            let load = Expression::Load(*selector, register(offset));
+        for (selector, part) in selectors.iter().zip(set.key) {
+            self.expressions.push(Expression::Load(*selector, register(offset)));
             offset += part.length();
-            load
-        });
-        let load: Vec<Expression> = load.collect();
-        self.then(load)
+        }
+        self
     }
 
     /// `ct state established,related`.
@@ -182,7 +184,7 @@ impl Rule {
 
     /// `ct status ! dnat`.
     pub(crate) fn not_redirected(self) -> Self {
-        self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), true, vec![0; 4])
+        self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
     }
 
     /// `tcp flags & rst == rst ct direction reply ct status dying`: a server refuses a connection. The kernel deletes a
@@ -191,8 +193,12 @@ impl Rule {
         const RST: u8 = 4;
         const REPLY: u8 = 1;
         const IPS_DYING: u32 = 1 << 9;
-        let reset =
-            self.l4proto(Protocol::Tcp.number()).compare_masked(Selector::TCP_FLAGS, vec![RST], true, vec![RST]);
+        let reset = self.l4proto(Protocol::Tcp.number()).compare_masked(
+            Selector::TCP_FLAGS,
+            vec![RST],
+            Operator::Equal,
+            vec![RST],
+        );
         reset.is(Selector::CT_DIRECTION, [REPLY]).has(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 
@@ -208,41 +214,41 @@ impl Rule {
 
     /// `fib daddr type local`: the destination is an address of the host.
     pub(crate) fn daddr_local(self) -> Self {
-        self.address_type(DADDR, true)
+        self.address_type(DADDR, Operator::Equal)
     }
 
     /// `fib saddr type != local`.
     pub(crate) fn saddr_not_local(self) -> Self {
-        self.address_type(SADDR, false)
+        self.address_type(SADDR, Operator::NotEqual)
     }
 
-    fn address_type(self, flags: u32, equal: bool) -> Self {
+    fn address_type(self, flags: u32, operator: Operator) -> Self {
         const ADDRTYPE: u32 = 3;
         const RTN_LOCAL: u32 = 2;
-        self.fib(ADDRTYPE, flags, equal, RTN_LOCAL)
+        self.fib(ADDRTYPE, flags, operator, RTN_LOCAL)
     }
 
     /// `fib saddr . iif oif exists`: the route to the source leads through the interface by which the packet came.
     pub(crate) fn by_reverse_path(self) -> Self {
-        self.reverse_path(true)
+        self.reverse_path(Route::Exists)
     }
 
     /// `fib saddr . iif oif missing`.
     pub(crate) fn not_by_reverse_path(self) -> Self {
-        self.reverse_path(false)
+        self.reverse_path(Route::Missing)
     }
 
-    fn reverse_path(self, exists: bool) -> Self {
+    fn reverse_path(self, route: Route) -> Self {
         const OIF: u32 = 1;
         const IIF: u32 = 8;
         const PRESENT: u32 = 32;
-        self.fib(OIF, SADDR | IIF | PRESENT, true, exists.into())
+        self.fib(OIF, SADDR | IIF | PRESENT, Operator::Equal, route as u32)
     }
 
     /// Compares an answer of the routing table.
-    fn fib(self, result: u32, flags: u32, equal: bool, answer: u32) -> Self {
+    fn fib(self, result: u32, flags: u32, operator: Operator, answer: u32) -> Self {
         let bytes = answer.to_ne_bytes().to_vec();
-        self.then([Expression::Fib { result, flags }, Expression::Compare { equal, bytes }])
+        self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])
     }
 
     pub(crate) fn verdict(self, verdict: Verdict) -> Self {
@@ -276,6 +282,12 @@ impl Rule {
     }
 }
 
+/// The result of a route look-up with `NFTA_FIB_F_PRESENT`.
+enum Route {
+    Missing = 0,
+    Exists = 1,
+}
+
 /// The status of a connection whose destination was changed.
 pub(crate) const IPS_DST_NAT: u32 = 1 << 5;
 /// The bits of `ct state established,related`.
@@ -304,7 +316,7 @@ mod tests {
     #[test]
     fn a_prefix_is_compared_without_a_mask_if_it_ends_with_a_byte() {
         let rule = |text: &str| Rule::default().daddr(text.parse().unwrap()).expressions;
-        let equals = |bytes: &[u8]| Expression::Compare { equal: true, bytes: bytes.to_vec() };
+        let equals = |bytes: &[u8]| Expression::Compare { operator: Operator::Equal, bytes: bytes.to_vec() };
         assert_eq!(rule("10.1.2.3/24")[3], equals(&[10, 1, 2]));
         assert_eq!(rule("10.1.2.3/24").len(), 4);
         assert_eq!(rule("10.1.2.3/20")[3], Expression::Mask(vec![255, 255, 240, 0]));

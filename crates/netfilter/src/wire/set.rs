@@ -299,11 +299,27 @@ pub(crate) struct Element {
     pub(crate) has_writer_mark: bool,
 }
 
+/// How much of an element a netlink message contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ElementPart {
+    /// Only the key, which is enough to get or delete the element.
+    Key,
+    /// The key, the value and the comment.
+    Whole,
+}
+
 impl Element {
     /// An element that is only a key.
     pub(crate) fn new(set: &'static Set, key: Key) -> Self {
-        let (data, comment) = Default::default();
-        Self { set, key: key.done(), end: None, verdict: None, data, comment, has_writer_mark: false }
+        Self {
+            set,
+            key: key.done(),
+            end: None,
+            verdict: None,
+            data: Vec::new(),
+            comment: String::new(),
+            has_writer_mark: false,
+        }
     }
 
     /// The chain to which its verdict jumps.
@@ -318,18 +334,19 @@ impl Element {
 
     /// Whether a key is in the ranges of both. Each part of a key has a range of its own.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
-        let last = |element: &'_ Self| element.end.clone().unwrap_or_else(|| element.key.clone());
-        let (own, others) = (last(self), last(other));
+        let end = self.end.as_ref().unwrap_or(&self.key);
+        let other_end = other.end.as_ref().unwrap_or(&other.key);
         let mut at = 0;
         self.set.key.iter().all(|part| {
             let bytes = at..at + part.length();
             at = bytes.end;
-            self.key.get(bytes.clone()) <= others.get(bytes.clone()) && other.key.get(bytes.clone()) <= own.get(bytes)
+            self.key.get(bytes.clone()) <= other_end.get(bytes.clone())
+                && other.key.get(bytes.clone()) <= end.get(bytes)
         })
     }
 
     /// Writes the attributes of the message behind the table. GET and DEL need only the key.
-    pub(super) fn write(&self, batch: &mut Batch, whole: bool) {
+    pub(super) fn write(&self, batch: &mut Batch, part: ElementPart) {
         batch.text(NFTA_SET_ELEM_LIST_SET, self.set.name);
         if self.set.anonymous != 0 {
             batch.be32(NFTA_SET_ELEM_LIST_SET_ID, self.set.anonymous);
@@ -340,7 +357,7 @@ impl Element {
                 if let Some(end) = &self.end {
                     element.nest(NFTA_SET_ELEM_KEY_END, |key| key.attribute(NFTA_DATA_VALUE, end));
                 }
-                if whole {
+                if part == ElementPart::Whole {
                     if let Some(verdict) = &self.verdict {
                         verdict.write(element, NFTA_SET_ELEM_DATA);
                     }

@@ -32,6 +32,25 @@ const TRIES_WITH_GENERATION: usize = 40;
 /// How many errors [`Nft::transact`] takes for the result of a race.
 const RACES: usize = 3;
 
+/// What the kernel does with a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SendMode {
+    Commit,
+    /// The batch lacks its end message, so the kernel checks the steps and rolls them back.
+    DryRun,
+}
+
+/// The kernel's reaction to a transaction.
+enum Outcome {
+    Acknowledged,
+    NoReply,
+    /// The first message that the kernel has refused. Index 0 begins the batch, and index 1 is the first step.
+    Refused {
+        index: usize,
+        refusal: Refusal,
+    },
+}
+
 /// A socket for nf_tables.
 #[derive(Debug)]
 pub(crate) struct Nft {
@@ -102,14 +121,16 @@ impl Nft {
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
     ) -> Result<(), KernelError> {
-        let (mut last, mut races) = (Ok(()), 0);
+        let mut last = Ok(());
+        let mut races = 0;
         for attempt in 0..TRIES {
             let (generation, steps) = plan(self)?;
             if steps.is_empty() {
                 return Ok(());
             }
 
-            match self.commit_once(generation.filter(|_| attempt < TRIES_WITH_GENERATION), &steps) {
+            let generation = if attempt < TRIES_WITH_GENERATION { generation } else { None };
+            match self.commit_once(generation, &steps) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
@@ -132,19 +153,21 @@ impl Nft {
     /// Lets the kernel check changes without making them. Returns the first step that it refuses, with the error
     /// number.
     pub(crate) fn try_out(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
-        let (_, refusal) = self.send(None, steps, false)?;
-        Ok(refusal.and_then(|(index, refusal)| Some((index.checked_sub(1)?, refusal.errno))))
+        match self.send(None, steps, SendMode::DryRun)? {
+            Outcome::Refused { index, refusal } if index > 0 => Ok(Some((index - 1, refusal.errno))),
+            _ => Ok(None),
+        }
     }
 
     /// Fails with `ERESTART` if another program has changed something since the generation.
     fn commit_once(&mut self, generation: Option<u32>, steps: &[Step]) -> Result<(), KernelError> {
-        match self.send(generation, steps, true)? {
-            (true, None) => Ok(()),
-            (false, None) => Err(KernelError::other("change nf_tables", "the kernel did not answer")),
-            (_, Some((0, refusal))) if refusal.errno == ERESTART => {
+        match self.send(generation, steps, SendMode::Commit)? {
+            Outcome::Acknowledged => Ok(()),
+            Outcome::NoReply => Err(KernelError::other("change nf_tables", "the kernel did not answer")),
+            Outcome::Refused { index: 0, refusal } if refusal.errno == ERESTART => {
                 Err(KernelError::new("change nf_tables", ERESTART, "another program keeps changing it"))
             }
-            (_, Some((index, refusal))) => {
+            Outcome::Refused { index, refusal } => {
                 let step = index.checked_sub(1).and_then(|index| steps.get(index));
                 let what = step.map_or_else(|| "commit the changes of nf_tables".into(), Step::describe);
                 Err(refused(what, refusal))
@@ -152,14 +175,8 @@ impl Nft {
         }
     }
 
-    /// Sends a transaction. Without its `end`, the kernel makes no changes. Returns whether the kernel has accepted a
-    /// message, and the first one that it refuses.
-    fn send(
-        &mut self,
-        generation: Option<u32>,
-        steps: &[Step],
-        end: bool,
-    ) -> Result<(bool, Option<(usize, Refusal)>), KernelError> {
+    /// Sends a transaction, and reads the kernel's acknowledgements and errors.
+    fn send(&mut self, generation: Option<u32>, steps: &[Step], mode: SendMode) -> Result<Outcome, KernelError> {
         let mut batch = self.socket.batch();
         let first = batch.message(BATCH_BEGIN, 0, &header(0, SUBSYSTEM));
         if let Some(generation) = generation {
@@ -168,7 +185,7 @@ impl Nft {
         steps.iter().for_each(|step| step.write(&mut batch));
         // Kernels before 6.10 acknowledge the messages between begin and end, but not these two.
         batch.add_flags(flags::ACK);
-        if end {
+        if mode == SendMode::Commit {
             batch.message(BATCH_END, 0, &header(0, SUBSYSTEM));
         }
 
@@ -177,7 +194,8 @@ impl Nft {
         self.socket.send(&batch).map_err(io)?;
         trace.print(steps.iter().map(Step::describe));
 
-        let (mut acknowledged, mut refusal) = (false, None::<(usize, Refusal)>);
+        let mut acknowledged = false;
+        let mut refusal: Option<(usize, Refusal)> = None;
         let mut read = |message: Message<'_>| {
             let index = message.sequence.wrapping_sub(first) as usize;
             match netlink::acknowledgement(&message) {
@@ -193,7 +211,11 @@ impl Nft {
         };
         // The kernel changes everything within send(2), so all its answers are in the buffer now.
         while self.socket.receive_now(&mut read).map_err(io)? {}
-        Ok((acknowledged, refusal))
+        Ok(match refusal {
+            Some((index, refusal)) => Outcome::Refused { index, refusal },
+            None if acknowledged => Outcome::Acknowledged,
+            None => Outcome::NoReply,
+        })
     }
 
     /// All elements of some sets, each once. A set that does not exist has none.
@@ -257,7 +279,11 @@ impl Nft {
             }
         };
 
-        let name = |batch: &mut Batch| chain.into_iter().for_each(|chain| batch.text(NFTA_RULE_CHAIN, chain));
+        let name = |batch: &mut Batch| {
+            if let Some(chain) = chain {
+                batch.text(NFTA_RULE_CHAIN, chain);
+            }
+        };
         let what =
             || chain.map_or_else(|| format!("the rules of {table}"), |chain| format!("chain {chain} of {table}"));
         self.list(MessageType::GetRule, Some(table), name, each, what)
@@ -327,7 +353,9 @@ impl Nft {
     ) -> Result<Vec<T>, KernelError> {
         let request = |batch: &mut Batch| {
             batch.message(kind.number(), flags::DUMP, &header(table.map_or(0, |table| table.family.number()), 0));
-            table.into_iter().for_each(|table| batch.text(NFTA_TABLE_NAME, table.name));
+            if let Some(table) = table {
+                batch.text(NFTA_TABLE_NAME, table.name);
+            }
             fill(batch);
         };
         match self.socket.dump(request, each) {

@@ -6,7 +6,7 @@ use crate::wire::attributes::*;
 use crate::wire::message::{MessageType, begin};
 use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
-use crate::wire::set::{Element, Set};
+use crate::wire::set::{Element, ElementPart, Set};
 
 /// The most steps in one transaction, because a send must fit into the socket's buffer (about 200 KiB).
 pub(crate) const MAX_STEPS: usize = 128;
@@ -94,8 +94,8 @@ impl Step {
                 batch.text(NFTA_RULE_CHAIN, chain);
                 batch.attribute(NFTA_RULE_HANDLE, &handle.to_be_bytes());
             }
-            Self::AddElement(element) => element.write(batch, true),
-            Self::DeleteElement(element) => element.write(batch, false),
+            Self::AddElement(element) => element.write(batch, ElementPart::Whole),
+            Self::DeleteElement(element) => element.write(batch, ElementPart::Key),
         }
     }
 

@@ -112,7 +112,8 @@ impl Word<'_> {
 }
 
 fn words(text: &str) -> Vec<Word<'_>> {
-    let (mut words, mut rest) = (Vec::new(), text.trim());
+    let mut words = Vec::new();
+    let mut rest = text.trim();
     while !rest.is_empty() {
         let (length, value) = match rest.strip_prefix('"') {
             Some(quoted) => unquote(quoted),
@@ -132,7 +133,8 @@ fn words(text: &str) -> Vec<Word<'_>> {
 /// The text before the next quotation mark, and its length with both marks. `\` is before marks that belong to the
 /// text.
 fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
-    let (mut value, mut characters) = (String::new(), quoted.char_indices());
+    let mut value = String::new();
+    let mut characters = quoted.char_indices();
     while let Some((at, character)) = characters.next() {
         match character {
             '"' => return (at + 2, value.into()),

@@ -57,7 +57,9 @@ pub(super) fn port_key((protocol, port): (Protocol, u16)) -> Key {
 
 impl PortChain<'_> {
     fn name(&self) -> String {
-        let (protocol, first, last) = (self.protocol, self.ports.start(), self.ports.end());
+        let protocol = self.protocol;
+        let first = self.ports.start();
+        let last = self.ports.end();
         if self.is_range() {
             format!("ingress-{protocol}-{first}-{last}")
         } else {
@@ -88,11 +90,15 @@ impl PortChain<'_> {
     }
 
     /// The elements of [`TARGET_PORTS`] that the rules need. `ports` are those of [`port_chains`].
-    pub(super) fn target_ports(&self, ports: &IngressPorts) -> impl Iterator<Item = Element> {
-        self.host_ports().filter(|_| self.is_range()).filter_map(|port| {
+    pub(super) fn target_ports(&self, ports: &IngressPorts) -> Vec<Element> {
+        if !self.is_range() {
+            return Vec::new();
+        }
+        let elements = self.host_ports().filter_map(|port| {
             let data = ports.get(&port)?.targets.first()?.port().to_be_bytes().to_vec();
             Some(Element { data, ..Element::new(&TARGET_PORTS, port_key(port)) })
-        })
+        });
+        elements.collect()
     }
 
     /// The steps that write the chain again. `sets` counts the anonymous sets.

@@ -31,10 +31,13 @@ pub(crate) static BASE: Base = Base {
 
 /// `ether daddr set iifgroup . ip saddr map @ingress_hosts4`
 fn rule(family: Family) -> Rule {
-    let (protocol, hosts) = if family.is_v6() { ([0x86, 0xdd], &HOSTS6) } else { ([0x08, 0x00], &HOSTS4) };
+    const ETH_P_IP: u16 = 0x0800;
+    const ETH_P_IPV6: u16 = 0x86dd;
+    let protocol = if family.is_v6() { ETH_P_IPV6 } else { ETH_P_IP };
+    let hosts = if family.is_v6() { &HOSTS6 } else { &HOSTS4 };
     let address = register(DataType::Group.length());
     Rule::default()
-        .is(Selector::PROTOCOL, protocol)
+        .is(Selector::PROTOCOL, protocol.to_be_bytes())
         .then([
             Expression::Load(Selector::IIFGROUP, FIRST),
             Expression::ToNetworkOrder(4),

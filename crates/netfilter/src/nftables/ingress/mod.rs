@@ -15,7 +15,7 @@ use model::{Family, KernelError, ingress_addresses};
 
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, set};
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
-use crate::wire::{DataType, Hook, Nft, Rule, Selector, Set, Value, Verdict};
+use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
 /// Bridge -> its chain for packets to IPv4 ingress addresses.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
@@ -45,13 +45,13 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     sets: &[&LOCAL_PORTS],
     open_chains: &[CONDITIONAL],
     chains: || {
-        let chain = |(name, number)| {
+        let chain = |name, point| {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
             let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
-            Chain::with_hook(name, Hook { kind: "nat", number, priority: -101 }, vec![rule])
+            Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
         };
-        [("ingress-ports-prerouting", 0), ("ingress-ports-output", 3)].map(chain).into()
+        vec![chain("ingress-ports-prerouting", HookPoint::Prerouting), chain("ingress-ports-output", HookPoint::Output)]
     },
 };
 
@@ -82,7 +82,7 @@ static RETRY_BASE: Base = Base {
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
         };
         let rules = [(Family::V4, &RETRIED4), (Family::V6, &RETRIED6)].map(rule).into();
-        vec![Chain::with_hook("ingress-retry-prerouting", Hook { kind: "filter", number: 0, priority: -150 }, rules)]
+        vec![Chain::with_hook("ingress-retry-prerouting", Hook::filter(HookPoint::Prerouting, -150), rules)]
     },
 };
 

@@ -39,7 +39,8 @@ pub(crate) fn set(
         return Ok(written);
     }
 
-    let (known, chains) = (port_chains(earlier), port_chains(wanted));
+    let known = port_chains(earlier);
+    let chains = port_chains(wanted);
     let mut races = 0;
     loop {
         create_bases(nft)?;
@@ -102,7 +103,8 @@ fn plan_chains(
         nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
     let mut jumps = Jumps::count(existing.values(), wanted);
 
-    let (mut changes, mut sets) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut sets = 0;
     for ((name, chain), answer) in wanted.iter().zip(answers) {
         let has_rules = answer.chain().is_some_and(|state| state.uses > jumps.before(name));
         let mut change = Change::new();
@@ -118,7 +120,9 @@ fn plan_chains(
                 change.extend(old.into_iter().flat_map(|old| jumps.delete(old)));
                 change.push(Step::AddElement(jump));
             }
-            changes.extend((!change.is_empty()).then(|| std::mem::take(&mut change)));
+            if !change.is_empty() {
+                changes.push(std::mem::take(&mut change));
+            }
         }
     }
 
@@ -135,7 +139,8 @@ struct Jumps {
 
 impl Jumps {
     fn count<'a>(elements: impl Iterator<Item = &'a Element>, wanted: &BTreeMap<String, PortChain<'_>>) -> Self {
-        let (mut to_wanted, mut to_stale) = (HashMap::new(), HashMap::new());
+        let mut to_wanted = HashMap::new();
+        let mut to_stale = HashMap::new();
         for chain in elements.filter_map(Element::target) {
             let counts = if wanted.contains_key(chain) { &mut to_wanted } else { &mut to_stale };
             *counts.entry(chain.to_owned()).or_default() += 1;
@@ -154,7 +159,9 @@ impl Jumps {
         let mut change = vec![Step::DeleteElement(element)];
         if let Some(count) = self.to_stale.get_mut(&chain) {
             *count -= 1;
-            change.extend((*count == 0).then_some(Step::DeleteChain(INET, chain)));
+            if *count == 0 {
+                change.push(Step::DeleteChain(INET, chain));
+            }
         }
         change
     }

@@ -23,6 +23,7 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     if publications.is_empty() {
         return Ok(());
     }
+
     let chain = format!("inet cnm {}", chain_name(&owner.tag()));
     let mut script = format!("add chain {chain}\nflush chain {chain}\n");
     for handle in jump_handles(nft, &owner.tag())? {
@@ -31,6 +32,7 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     for publication in publications {
         script.push_str(&rules(owner, publication));
     }
+
     let result = programs::find("nft", "nftables").and_then(|nft| programs::run(&nft, &["-f", "-"], &script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
@@ -43,18 +45,22 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
 }
 
 fn rules(owner: &Owner, publication: &Publication) -> String {
-    let (target, chain) = (publication.target.addr(), chain_name(&owner.tag()));
+    let target = publication.target.addr();
+    let chain = chain_name(&owner.tag());
     let family = Family::of(target);
     let (word, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
+
     let mut text = String::new();
     for port in publication.ports.iter().filter(|port| port.is_of(family)) {
         let host = port.address().map(|host| format!("{word} daddr {host} ")).unwrap_or_default();
         let to = std::net::SocketAddr::new(target, port.target_port);
-        let (protocol, number) = (port.protocol, port.port);
+        let protocol = port.protocol;
+        let number = port.port;
         text.push_str(&format!(
             "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {number} dnat {word} to {to}\n"
         ));
     }
+
     // The end of a line or a semicolon would begin another command.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
     let comment = owner.comment();

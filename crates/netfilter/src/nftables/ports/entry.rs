@@ -241,17 +241,22 @@ impl Entry {
     }
 
     /// The element that redirects packets: from everywhere, or only from the endpoint's own network.
-    fn redirect(&self, own_network: bool) -> Element {
+    fn redirect(&self, clients: Clients) -> Element {
         let maps = maps(self.host_port.family);
-        let map = match (own_network, self.host) {
-            (false, None) => &maps.ports,
-            (false, Some(_)) => &maps.host_ports,
-            (true, None) => &maps.interface_ports,
-            (true, Some(_)) => &maps.interface_host_ports,
+        let map = match (clients, self.host) {
+            (Clients::All, None) => &maps.ports,
+            (Clients::All, Some(_)) => &maps.host_ports,
+            (Clients::SameNetwork, None) => &maps.interface_ports,
+            (Clients::SameNetwork, Some(_)) => &maps.interface_host_ports,
         };
 
-        let key = if own_network { Key::default().ifname(&self.device) } else { Key::default() };
-        let key = self.host.into_iter().fold(key, Key::address);
+        let mut key = Key::default();
+        if clients == Clients::SameNetwork {
+            key = key.ifname(&self.device);
+        }
+        if let Some(host) = self.host {
+            key = key.address(host);
+        }
         let key = add_port(key, self.host_port.protocol, self.host_port.port);
         let data = Key::default().address(self.target).bytes(&self.target_port.to_be_bytes());
         Element { data: data.done(), comment: self.comment.clone(), ..Element::new(map, key) }
@@ -269,6 +274,14 @@ impl Entry {
         let key = add_port(key, self.host_port.protocol, self.target_port);
         (!self.device.is_empty()).then(|| Element::new(set, key))
     }
+}
+
+/// The clients whose packets a map element redirects to an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    All,
+    /// Only the clients in the endpoint's own network.
+    SameNetwork,
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -292,10 +305,9 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
 
     let mut active: Vec<&Entry> = Vec::with_capacity(entries.len());
     for entry in entries {
-        if !active
-            .iter()
-            .any(|holder| holder.host.is_none_or(|host| entry.host == Some(host)) && holder.conflicts(entry))
-        {
+        let covers_address = |holder: &Entry| holder.host.is_none() || holder.host == entry.host;
+        let must_wait = active.iter().any(|holder| covers_address(holder) && holder.conflicts(entry));
+        if !must_wait {
             active.push(entry);
         }
     }
@@ -308,12 +320,14 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
             let same_address = active.iter().copied().filter(|other| !other.conditional && other.host == entry.host);
             let first = same_address.min_by_key(|other| !other.has_default_route);
             if first == Some(entry) {
-                add(entry.redirect(false));
+                add(entry.redirect(Clients::All));
             } else if !entry.device.is_empty() && first.is_some_and(|first| first.device != entry.device) {
-                add(entry.redirect(true));
+                add(entry.redirect(Clients::SameNetwork));
             }
         }
-        entry.masquerade_element().into_iter().for_each(&mut add);
+        if let Some(element) = entry.masquerade_element() {
+            add(element);
+        }
     }
     elements
 }

@@ -9,7 +9,6 @@ mod entry;
 mod registry;
 
 use std::collections::{BTreeSet, HashSet};
-use std::mem;
 use std::net::SocketAddr;
 
 use model::errno::EADDRINUSE;
@@ -53,14 +52,19 @@ pub(crate) fn install(
     publications: &[&Publication],
 ) -> Result<Vec<Redirection>, KernelError> {
     let wanted = wanted(owner, publications);
-    let (tag, base) = (owner.tag(), base());
+    let tag = owner.tag();
+    let base = base();
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
+
     // The number of the attachment's port ranges, and the ports that were in them before.
-    let (mut count, mut listed) = (0, BTreeSet::new());
+    let mut count = 0;
+    let mut listed = BTreeSet::new();
     for some in ports.chunks(PORTS) {
-        let (mut entries, mut new_count, mut is_retry) = (Entries::new(), 0, false);
+        let mut entries = Entries::new();
+        let mut new_count = 0;
+        let mut is_retry = false;
         nft.transact(|nft| {
             // The first transaction reads all ranges. Later ones read the last range, to see whether a DEL has begun
             // meanwhile.
@@ -76,19 +80,23 @@ pub(crate) fn install(
             } else if registry.ranges.is_empty() {
                 return Err(KernelError::other("publish ports", "the attachment was deleted meanwhile"));
             }
+
             let before = expected(&registry.entries);
             entries = registry.entries;
             for (port, holders) in &mut entries {
                 add_own(holders, &tag, &wanted[port], may_wait)?;
             }
+
             let new = PortRange::cover(some.iter().copied().filter(|port| !listed.contains(port)));
             let end = first + registry.ranges.len();
             new_count = end + new.len();
             let mut after = expected(&entries);
             after.extend(range_elements(&tag, &new, end));
+
             let mut steps = registry.seen.create_chains(nft)?;
             // If the ports exist, ADD also repairs what other programs have changed.
-            let is_uncertain = mem::replace(&mut is_retry, true) || !before.is_empty();
+            let is_uncertain = is_retry || !before.is_empty();
+            is_retry = true;
             steps.extend(replace(nft, before, after, is_uncertain)?);
             Ok((Some(registry.seen.generation), steps))
         })?;
@@ -107,10 +115,13 @@ fn add_own(holders: &mut Vec<Entry>, tag: &OwnerTag, wanted: &[Entry], may_wait:
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let behind = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
+
     for entry in wanted {
         // Other hosts cannot know that an ingress port waits.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
-        holders.iter().find(refuses).map_or(Ok(()), |holder| Err(conflict(entry, holder)))?;
+        if let Some(holder) = holders.iter().find(refuses) {
+            return Err(conflict(entry, holder));
+        }
         holders.insert(holders.len().saturating_sub(behind), entry.clone());
     }
     Ok(())
@@ -132,10 +143,9 @@ pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publicatio
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     for (port, holders) in Registry::read(nft, &Required::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
-            holders
-                .iter()
-                .find(|holder| holder.conflicts(entry))
-                .map_or(Ok(()), |holder| Err(conflict(entry, holder)))?;
+            if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
+                return Err(conflict(entry, holder));
+            }
         }
     }
     Ok(())
@@ -159,6 +169,7 @@ pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, 
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
     let nothing = Required::default();
     let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &nothing, tag, 0, &[])?;
+
     // The last ranges are deleted first. They are read from the first one on, so the next call finds the rest after a
     // crash.
     while !ranges.is_empty() {
@@ -170,19 +181,23 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         let first = ranges.len() - fitting.count().max(1);
         let some = ranges.split_off(first);
         let ports: Vec<HostPort> = some.iter().flat_map(PortRange::ports).collect();
-        let (mut own, mut is_retry, mut is_unchanged) = (Vec::new(), false, true);
+
+        let mut own = Vec::new();
+        let mut is_retry = false;
+        let mut is_unchanged = true;
         nft.transact(|nft| {
             let mut registry = Registry::read(nft, &nothing, tag, first, &ports)?;
             is_unchanged = registry.ranges == some;
             if !is_unchanged {
                 return Ok((None, Vec::new()));
             }
+
             let mut before = expected(&registry.entries);
             before.extend(range_elements(tag, &some, first));
             let lists = registry.entries.values_mut();
             own = lists.flat_map(|list| list.extract_if(.., |entry| entry.is_of(tag))).collect::<Vec<Entry>>();
-            let is_uncertain = mem::replace(&mut is_retry, true);
-            let steps = replace(nft, before, expected(&registry.entries), is_uncertain)?;
+            let steps = replace(nft, before, expected(&registry.entries), is_retry)?;
+            is_retry = true;
             Ok((Some(registry.seen.generation), steps))
         })?;
         if !is_unchanged {
@@ -262,6 +277,7 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
+
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..TRIES {
@@ -283,18 +299,21 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
     let missing = missing.into_iter().map(|entry| {
         format!("port {} of the host is not published to {} port {}", entry.port(), entry.target, entry.target_port)
     });
+
     let listed: BTreeSet<HostPort> = registry.listed_ports().collect();
     let unlisted = existing.into_iter().filter(|entry| !listed.contains(&entry.host_port));
     let unlisted = unlisted.map(|entry| format!("port {} of the host is missing in {}", entry.port(), &PUBLISHERS));
     let mut differences: Vec<String> = missing.chain(unlisted).collect();
     differences.extend(registry.seen.compare_chains(nft)?);
+
     let expected = expected(&registry.entries);
     for (wanted, found) in expected.iter().zip(ask(nft, expected.iter())?) {
         let set = wanted.set;
         match found {
             Some(found) if found == *wanted => {}
             Some(found) => {
-                let (data, other) = (set.show_data(&wanted.data), set.show_data(&found.data));
+                let data = set.show_data(&wanted.data);
+                let other = set.show_data(&found.data);
                 differences.push(format!("element {wanted} of {set} is {other}, not {data}"));
             }
             None => differences.push(format!("element {wanted} of {set} is missing")),

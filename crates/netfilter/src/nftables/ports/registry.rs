@@ -46,11 +46,13 @@ impl Registry {
         let mut questions = vec![Question::Chain(INET, &conditional)];
         questions.extend(slots.iter().map(Question::Element));
         let mut seen = ruleset::look_up(nft, required, &questions)?;
+
         let mut answers = std::mem::take(&mut seen.answers).into_iter();
         let has_conditions = answers.next().is_some_and(|answer| answer.exists());
         let mut answers = answers.map(Answer::element);
         let ranges = read_slots(nft, answers.by_ref().take(RANGES).collect(), &range)?;
         let ranges = ranges.iter().map_while(PortRange::read).collect();
+
         let mut entries = Entries::new();
         for &port in ports {
             let holders = read_slots(nft, answers.by_ref().take(HOLDERS).collect(), &|index| slot(port, index))?;
@@ -71,7 +73,8 @@ fn read_slots(
     mut found: Vec<Option<Element>>,
     slot: &dyn Fn(usize) -> Element,
 ) -> Result<Vec<Element>, KernelError> {
-    let (mut list, mut asked) = (Vec::new(), 0);
+    let mut list = Vec::new();
+    let mut asked = 0;
     loop {
         asked += found.len();
         list.extend(found.into_iter().map_while(|element| element));
@@ -122,6 +125,7 @@ pub(super) fn replace(
         let found = ask(nft, existing.values())?.into_iter().flatten();
         existing = found.map(|element| (identity(&element), element)).collect();
     }
+
     let mut steps = Vec::with_capacity(existing.len() + after.len());
     for new in after {
         match existing.remove(&identity(&new)) {

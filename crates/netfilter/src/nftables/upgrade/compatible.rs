@@ -33,7 +33,9 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     }
 
     let mut steps = Vec::from_iter(create_version(table));
-    steps.extend(exists(LOOPBACK_CHAIN).then(|| Step::DeleteChain(table, LOOPBACK_CHAIN.into())));
+    if exists(LOOPBACK_CHAIN) {
+        steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
+    }
     for base in required.bases {
         steps.extend(base.create_objects());
         for chain in (base.chains)() {

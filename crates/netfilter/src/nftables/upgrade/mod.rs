@@ -129,7 +129,7 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
 /// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
-        overlays::upgrade(nft, false)?;
+        overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
     nft.transact(|nft| {

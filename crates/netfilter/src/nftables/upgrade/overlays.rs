@@ -35,8 +35,17 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
 }
 
+/// The process that upgrades the overlays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// A starting `overlay-agent`, which proves that the old agent has stopped.
+    OverlayAgent,
+    /// Any other caller. The old agent may still be running.
+    Other,
+}
+
 /// Replaces the overlays of 1d1cf5d. Only `overlay-agent` replaces those whose hosts it finds.
-pub(crate) fn upgrade(nft: &mut Nft, by_agent: bool) -> Result<(), KernelError> {
+pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
         let seen = look_up(nft, &required, &[Question::Chain(INET, CHAIN)])?;
@@ -44,7 +53,7 @@ pub(crate) fn upgrade(nft: &mut Nft, by_agent: bool) -> Result<(), KernelError> 
         let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
         let exists = seen.answers.iter().any(Answer::exists) || !overlays.is_empty();
-        if !exists || needs_agent && !by_agent {
+        if !exists || (needs_agent && caller != Caller::OverlayAgent) {
             return Ok((None, Vec::new()));
         }
 
