@@ -4,7 +4,7 @@
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
 //! ```
 //!
-//! They are not in `cnm.toml`, because the plugins link no TOML parser, and because 0.3.0 refuses unknown keys there.
+//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and 0.3.0 rejects unknown keys in that file.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,9 +14,10 @@ use cni::json::{Json, Node, same_key};
 use model::{ACCEPT_PUBLISHED_PORTS, KernelError};
 use system::text;
 
-/// The file with the settings.
+/// The path of the host's firewall settings.
 pub const FILE: &str = "/etc/cni/cnm-firewall.json";
-/// The empty file by which `cnm upgrade` records that it has chosen the settings for a host from before 0.4.0.
+/// An empty file that `cnm upgrade` creates after it has chosen the firewall settings for a host that was set up before
+/// 0.4.0.
 pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
 
 const ALLOWED_TABLES: &str = "allowedTables";
@@ -26,17 +27,18 @@ const KEYS: [&str; 3] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLE
 /// The content of [`FILE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FirewallSettings {
-    /// Whether published ports are opened through a default of drop, in networks that do not say it themselves.
+    /// Whether cnm opens published ports in firewalls that drop by default. A network's own `acceptPublishedPorts`
+    /// overrides this value.
     pub accepts_published: Option<bool>,
     allowed_tables: Vec<String>,
     forbidden_tables: Vec<String>,
 }
 
 impl FirewallSettings {
-    /// Reads the file. Nothing is set if it does not exist, or if a rootless user may not read it.
+    /// Reads [`FILE`]. Returns the defaults if the file does not exist, or if a rootless user may not read it.
     ///
     /// # Errors
-    /// If the file is invalid. Ignoring it could open ports that it closes.
+    /// If the file is invalid. Falling back to the defaults could open ports that the administrator wants closed.
     pub fn read() -> Result<Self, KernelError> {
         let what = || format!("read {FILE}");
         match text::read(FILE) {
@@ -54,7 +56,7 @@ impl FirewallSettings {
     }
 
     fn parse(text: &str) -> Result<Self, Error> {
-        // An editor empties the file for a moment while it saves it.
+        // Do not treat an empty file as the defaults: an editor truncates the file for a moment while saving.
         if text.trim().is_empty() {
             return Err(Error::config("the file is empty; write {} for the defaults, or delete it"));
         }
@@ -76,7 +78,8 @@ impl FirewallSettings {
         Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
     }
 
-    /// Whether cnm may add rules to a table, written like `table inet filter`. `None` if no list names it.
+    /// Whether cnm may add rules to a table, written like `table inet filter`. Returns `None` if the table is in
+    /// neither `allowedTables` nor `forbiddenTables`.
     #[must_use]
     pub fn allows_rules_in(&self, table: &impl ToString) -> Option<bool> {
         let table = table.to_string();

@@ -1,26 +1,27 @@
-//! The default of another program's chain: its first rule that refuses every packet, or else its policy. The rules that
-//! log right before that belong to it.
+//! Finds the default of another program's chain: what happens to the packets that no explicit rule matches. The default
+//! is the first rule that drops or rejects every packet, or else the chain's policy. It includes the logging rules
+//! right before that point.
 //!
-//! The accept rules of cnm override only the default. All rules before it are explicit, and decide first.
+//! cnm's accept rules override only the default. The explicit rules before it, such as bans, still decide first.
 
 use model::{Family, KernelError};
 
-/// What a rule does, as far as the default of its chain depends on it.
+/// What a rule does to packets, in just enough detail to find the default of its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It accepts packets. The order of such rules does not matter.
+    /// The rule accepts packets. The order among accept rules does not matter.
     Accept,
-    /// It drops or rejects every packet.
+    /// The rule drops or rejects every packet.
     RefuseAll,
-    /// It rejects every IPv4 packet: `reject with icmp type …` in a table of both families.
+    /// The rule rejects every IPv4 packet: `reject with icmp type …` in an `inet` table.
     RejectIpv4,
-    /// It rejects every packet for which its response exists: `reject with icmpv6 type …`, `reject with tcp reset`.
+    /// The rule rejects every packet of one protocol: `reject with icmpv6 type …`, `reject with tcp reset`.
     RejectSome,
-    /// It only logs or counts, with no other condition than a rate limit.
+    /// The rule only logs or counts, and has no condition except a rate limit.
     Log,
-    /// It passes every packet to this chain.
+    /// The rule passes every packet to the named chain.
     Jump(String),
-    /// It has a condition, or changes packets.
+    /// The rule has a condition, or changes packets.
     Other,
 }
 
@@ -34,7 +35,8 @@ impl Effect {
     }
 }
 
-/// The chains by which ufw applies and logs its default policy, after `ufw-` or `ufw6-`. They are often empty.
+/// The chains in which ufw applies and logs its default policy, without their prefix `ufw-` or `ufw6-`. They are often
+/// empty.
 const UFW_DEFAULT: [&str; 3] = ["after-logging-forward", "reject-forward", "track-forward"];
 
 /// Lists the effects of a chain's rules, by the name of the chain.
@@ -43,9 +45,9 @@ pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>,
 /// Where the default of a chain begins, and what it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
-    /// The number of rules before it. Accept rules of cnm are added there.
+    /// The index of the default's first rule. cnm inserts its accept rules at this position.
     pub(crate) start: usize,
-    /// It drops or rejects packets.
+    /// Whether the default drops or rejects packets.
     pub(crate) refuses: bool,
     /// The index of the last explicit rule that does not just accept or log.
     last_explicit: Option<usize>,
@@ -76,7 +78,7 @@ impl ChainDefault {
         Ok(Self { start, refuses: has_policy_drop || passed.len() < effects.len(), last_explicit })
     }
 
-    /// Says why an accept rule must not have this index. `None` if it may.
+    /// Describes what is wrong with an accept rule at `index` of the chain. Returns `None` if the position is fine.
     pub(crate) fn find_misplacement(&self, index: usize) -> Option<&'static str> {
         if index >= self.start {
             return Some("after a rule that refuses every packet");
@@ -85,7 +87,8 @@ impl ChainDefault {
     }
 }
 
-/// The effect of a jump to a chain. An empty chain is explicit: its rules may be added later.
+/// Returns the effect of an unconditional jump to a chain. A jump to an empty chain counts as an explicit rule, because
+/// bans may be added to the chain later.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));

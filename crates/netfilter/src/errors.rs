@@ -1,24 +1,24 @@
-//! Errors of the kernel, and those of a removal that continues after each of them.
+//! Converts netlink errors, and collects the errors of a cleanup that continues after a failure.
 
 use model::KernelError;
 use netlink::Refusal;
 
-/// The error if the kernel refuses a message.
+/// Converts the kernel's refusal of a netlink message to an error. `what` names the failed operation.
 pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
 }
 
-/// Errors of a removal.
+/// The errors of a cleanup that continues after a failure.
 #[derive(Debug, Default)]
 pub(crate) struct Errors(Vec<KernelError>);
 
 impl Errors {
-    /// Notes the error of a result.
+    /// Stores the error of a result, if it has one.
     pub(crate) fn add(&mut self, result: Result<(), KernelError>) {
         self.take(result);
     }
 
-    /// Notes the error of a result, or returns the value.
+    /// Returns the value of a result, or stores its error and returns `None`.
     pub(crate) fn take<T>(&mut self, result: Result<T, KernelError>) -> Option<T> {
         result.map_err(|error| self.0.push(error)).ok()
     }
@@ -27,7 +27,7 @@ impl Errors {
         self.0.is_empty()
     }
 
-    /// The first error, with the others in its message.
+    /// Returns the first error, with all later errors appended to its message.
     pub(crate) fn into_result(self) -> Result<(), KernelError> {
         let mut errors = self.0.into_iter();
         let Some(mut first) = errors.next() else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! firewalld over D-Bus (firewalld.dbus(5)): adds the subnets of containers to a zone.
 //!
-//! Like the reference plugin, we change only firewalld's runtime configuration, which is lost when it is reloaded.
-//! `busctl` is a part of systemd. A call needs 5 ms of CPU time, `firewall-cmd` would need 130 ms.
+//! Like the reference plugin, cnm changes only firewalld's runtime configuration, which a reload discards. cnm calls
+//! systemd's `busctl`, which needs 5 ms of CPU time; `firewall-cmd` would need 130 ms.
 
 use std::fmt;
 use std::path::Path;
@@ -15,7 +15,7 @@ const FIREWALLD: &str = "org.fedoraproject.FirewallD1";
 const ZONES: [&str; 3] = [FIREWALLD, "/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone"];
 const BUS: [&str; 3] = ["org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus"];
 
-/// The files that allow firewalld to use the system bus. If there is none, it is not installed.
+/// The D-Bus policy files of firewalld. If neither exists, firewalld is not installed.
 const POLICIES: [&str; 2] = ["/usr/share/dbus-1/system.d/FirewallD.conf", "/etc/dbus-1/system.d/FirewallD.conf"];
 /// The system bus, unless `DBUS_SYSTEM_BUS_ADDRESS` names another socket.
 const SOCKET: &str = "/run/dbus/system_bus_socket";
@@ -31,16 +31,16 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
         .map_err(|error| KernelError { message: format!("D-Bus: {}", error.message), ..error })
 }
 
-/// Whether firewalld runs. `busctl` is started only if it can.
+/// Whether firewalld is running. Avoids starting `busctl` on a host without firewalld or without a system bus.
 pub(crate) fn is_running() -> bool {
     let exists = |file: &str| Path::new(file).exists();
-    // The firewalld of the host does not filter the packets of a rootless runtime, which has a link to its socket.
+    // Ignore the host's bus in a rootless runtime: the host's firewalld does not filter that namespace's packets.
     let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
     (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
         && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|answer| answer == "b true")
 }
 
-/// What belongs to a zone.
+/// A source subnet or an interface that is bound to a firewalld zone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Member {
     /// The packets from a subnet.
@@ -50,7 +50,7 @@ pub(crate) enum Member {
 }
 
 impl Member {
-    /// Its name in firewalld.
+    /// Returns the member as firewalld writes it: `10.1.2.0/24` or `cni0`.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Source(subnet) => subnet.trunc().to_string(),
@@ -72,7 +72,7 @@ impl fmt::Display for Member {
     }
 }
 
-/// The members that an installation needs in a zone.
+/// The members that a network needs in a firewalld zone.
 #[derive(Debug)]
 pub(crate) struct ZoneMembers {
     pub(crate) network: String,
@@ -87,7 +87,8 @@ fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
 }
 
-/// Adds a member to a zone. It is no error if it is in it already, or if the administrator has put it into another.
+/// Adds a member to a zone. Succeeds if the member is already in this zone, or if the administrator has put it into
+/// another zone.
 pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
     match member.call("add", Some(zone)) {
         Err(error) if !has_code(&error, &["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
@@ -97,8 +98,8 @@ pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Removes a member from a zone, or from any if `zone` is empty. It is no error if it is not in it, or if the
-/// zone was deleted.
+/// Removes a member from a zone, or from any zone if `zone` is empty. Succeeds if the member is not in the zone, or if
+/// the zone was deleted.
 pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     match member.call("remove", Some(zone)) {
         Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT", "INVALID_ZONE"]) => {
@@ -108,7 +109,7 @@ pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Describes which members are neither in the zone, nor in another one.
+/// Returns a message for each member that is in no zone at all.
 pub(crate) fn compare(zone: &str, members: &[Member]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for member in members {

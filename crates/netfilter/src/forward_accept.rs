@@ -1,8 +1,6 @@
 //! Rules that accept forwarded packets in the firewall chains of other programs, and the names that identify them.
 //!
-//! An `accept` in our own table is not enough: a packet is dropped if any chain of the forward hook drops it. So there
-//! are accept rules in `FORWARD` of iptables, and in the chains of other nftables whose
-//! [default](crate::chain_default) refuses packets.
+//! The [parent module](super) shows where these rules are on the path of a packet.
 
 use ipnet::IpNet;
 use model::{Family, Intent, OwnerTag};
@@ -19,7 +17,7 @@ pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
 pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 
-/// The beginning of the comments of accept rules. The name of their record follows.
+/// The prefix of the comment on cnm's accept rules. The rest of the comment is the name of their record chain.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The accept rules for one subnet. All endpoints in it share them.
@@ -29,12 +27,14 @@ pub(crate) struct ForwardAccept {
     pub(crate) device: Option<String>,
     pub(crate) subnet: IpNet,
     pub(crate) inbound: InboundConnections,
-    /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. `None`: yes, except by ufw's `FORWARD`.
+    /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
+    /// everywhere except in a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The chains that would record `acceptPublishedPorts` for the subnet, each with its value.
+    /// The names of the chains whose existence records `acceptPublishedPorts` for the subnet, each with the value that
+    /// it stands for.
     pub(crate) setting_chains: Vec<(String, bool)>,
-    /// In iptables, packets from the subnet and responses are accepted before the host's rules, as by the reference
-    /// plugin.
+    /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
+    /// the reference plugin.
     pub(crate) is_first: bool,
     /// Comment of the rules.
     pub(crate) comment: String,
@@ -45,13 +45,13 @@ pub(crate) struct ForwardAccept {
 /// The new connections to a subnet that may be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InboundConnections {
-    /// Those that the host redirects, for example from a published port.
+    /// Only connections that the host has redirected (DNAT), for example from a published port.
     Redirected,
     All,
 }
 
 impl ForwardAccept {
-    /// `record` is the name of the chain of table `inet cnm` that records who needs the rules.
+    /// Describes the accept rules of a subnet. `record` is the name of the empty chain in `inet cnm` that records them.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let comment = format!("{COMMENT_PREFIX}{record}");
         let chain = format!("CNM-{}", OwnerTag::short_hash(record));

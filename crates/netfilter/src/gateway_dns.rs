@@ -1,5 +1,5 @@
-//! Redirects DNS queries to the host's addresses in the networks to the sockets of `cnm-resolver`. So port 53 of the
-//! host is free for another DNS server.
+//! Redirects DNS queries for the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves port 53 of
+//! the host free for another DNS server.
 //!
 //! The rules rewrite ports without NAT: a query after all other chains, a response before them. So the host's firewall
 //! and connection tracking see only port 53, and a change applies at once to clients that keep their socket.
@@ -17,14 +17,15 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The table on the host. It is not that of sandboxes, because a container may have container networks of its own.
+/// The table on the host. Its name differs from the table in sandboxes, because a container with nested container
+/// networks needs both.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 
-/// After the chains of firewalls, and after source NAT.
+/// An input hook that runs after the chains of firewalls, and after source NAT.
 const LATE_INPUT: Hook = Hook::filter(HookPoint::Input, 200);
-/// Before the table `raw` and connection tracking.
+/// An output hook that runs before the table `raw` and conntrack.
 const EARLY_OUTPUT: Hook = Hook::filter(HookPoint::Output, -350);
 /// The chain that decides which server gets a packet to a gateway.
 const SELECT_SERVER: &str = "select-server";
@@ -34,7 +35,7 @@ const TO_RESOLVER: &str = "to-resolver";
 /// The gateways at which the resolver has sockets, for IPv4 and IPv6.
 static GATEWAYS: [Set; 2] =
     [Set { table: TABLE, ..set("gateways4", &[Ipv4]) }, Set { table: TABLE, ..set("gateways6", &[Ipv6]) }];
-/// The address of a container, and its gateway.
+/// Pairs of a container's address and its gateway, for IPv4 and IPv6.
 static CONTAINERS: [Set; 2] = [
     Set { table: TABLE, ..set("containers4", &[Ipv4, Ipv4]) },
     Set { table: TABLE, ..set("containers6", &[Ipv6, Ipv6]) },
@@ -43,19 +44,19 @@ static CONTAINERS: [Set; 2] = [
 /// The gateways, each with the containers whose queries are redirected even if another DNS server listens on port 53.
 pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 
-/// The redirection in the network namespace of the calling thread.
+/// The rules that redirect DNS queries for gateways, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct GatewayRedirection {
     /// The port of the resolver's sockets.
     port: u16,
-    /// The elements in the kernel, so that a change need not list them. `None` if they are not known.
+    /// A copy of the elements in the kernel, which saves listing them for each change. `None` if they are unknown.
     installed: Option<GatewayClients>,
-    /// The generation of nf_tables in which all of them were last found.
+    /// The last generation of nf_tables in which `check` found all elements.
     checked: Option<u32>,
 }
 
 impl GatewayRedirection {
-    /// A redirection to `port` of each gateway. Nothing is installed yet.
+    /// Prepares a redirection to `port` of each gateway, without installing rules.
     #[must_use]
     pub const fn new(port: u16) -> Self {
         Self { port, installed: None, checked: None }
@@ -64,7 +65,7 @@ impl GatewayRedirection {
     /// Redirects the queries to exactly these gateways. Without gateways, the table is deleted.
     ///
     /// # Errors
-    /// If the kernel refuses it: it lacks a module, or the network namespace belongs to a user namespace.
+    /// If the kernel lacks a module, or if the network namespace belongs to a user namespace.
     pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
         if wanted.is_empty() {
             let is_deleted = self.installed.replace(wanted).is_some_and(|installed| installed.is_empty());
@@ -101,10 +102,8 @@ impl GatewayRedirection {
         Ok(())
     }
 
-    /// Whether the kernel has all that [`Self::set`] has installed. If not, its next call replaces the table.
-    ///
-    /// # Errors
-    /// If the kernel cannot be asked.
+    /// Whether all rules and elements from [`Self::set`] still exist. If not, the next call of `set` replaces the
+    /// table.
     pub fn check(&mut self) -> Result<bool, KernelError> {
         let Some(installed) = &self.installed else { return Ok(false) };
         if installed.is_empty() {
@@ -127,9 +126,6 @@ impl GatewayRedirection {
     }
 
     /// Deletes the table, if it exists.
-    ///
-    /// # Errors
-    /// If the kernel refuses to delete it.
     pub fn delete() -> Result<(), KernelError> {
         // A kernel without nf_tables has no table.
         let Ok((mut nft, view)) = Nft::open(&[Question::Table(TABLE)]) else { return Ok(()) };
@@ -141,7 +137,7 @@ impl GatewayRedirection {
     }
 }
 
-/// Closes a socket after a deletion. The kernel needs 10 to 20 ms for that, and queries must not wait.
+/// Closes a socket in another thread. After a deletion, closing takes 10 to 20 ms, which must not delay DNS queries.
 fn close_in_background(nft: Nft) {
     std::thread::spawn(move || drop(nft));
 }
@@ -166,12 +162,12 @@ fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.answers) })
 }
 
-/// The steps that delete the table. They also succeed if it does not exist.
+/// Returns the steps that delete the table. They also succeed if it does not exist.
 fn delete_table() -> [Step; 2] {
     [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
 }
 
-/// The steps that create the table.
+/// Returns the steps that create the table.
 fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
     let mut steps = vec![Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver")];
     steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
@@ -180,7 +176,7 @@ fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
     steps
 }
 
-/// The elements of `clients` that `other` does not have.
+/// Returns the elements of `clients` that `other` does not have.
 fn elements_missing_in(other: &GatewayClients, clients: &GatewayClients) -> Vec<Element> {
     let mut elements = Vec::new();
     let none = BTreeSet::new();
@@ -201,7 +197,7 @@ fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
     &sets[usize::from(family.is_v6())]
 }
 
-/// All chains, each after those to which it jumps. `port` is that of the resolver's sockets.
+/// Returns all chains in creation order: the target of a jump comes first. The resolver listens on `port`.
 fn chains(port: u16) -> Vec<Chain> {
     let to_resolver = PROTOCOLS.map(|protocol| {
         Rule::default()
@@ -212,7 +208,7 @@ fn chains(port: u16) -> Vec<Chain> {
     let queries = Family::BOTH.map(|family| {
         to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
     });
-    // A TCP connection cannot be opened with a forged address.
+    // Only UDP needs the reverse path check: a TCP connection cannot be opened from a forged address.
     let forged = Family::BOTH.map(|family| {
         let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
         query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
@@ -247,7 +243,7 @@ fn chains(port: u16) -> Vec<Chain> {
     ]
 }
 
-/// The rules for packets to a gateway.
+/// Returns the rules for packets to a gateway.
 fn select_server(port: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
@@ -275,7 +271,7 @@ fn select_server(port: u16) -> Vec<Rule> {
     rules
 }
 
-/// The first rule of a base chain. It accepts the packets that have none of these ports, which are nearly all.
+/// Returns the first rule of a base chain: a shortcut that accepts all packets that have none of the `ports`.
 fn accept_others(selector: Selector, ports: &[u16]) -> Rule {
     let rule = ports.iter().fold(Rule::default(), |rule, port| rule.differs(selector, port.to_be_bytes()));
     rule.verdict(Verdict::Accept).comment("no DNS")

@@ -1,26 +1,23 @@
-//! Redirects packets to ingress addresses in the sandbox of a container to its own address.
+//! The DNAT rules inside a sandbox that translate ingress addresses to the container's own address.
 //!
-//! The container answers from the ingress address, because connection tracking changes the source back. So its host
-//! sees which host has redirected the connection.
+//! Conntrack changes the source of each response back to the ingress address. That address shows the container's host
+//! which other host has redirected the connection.
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
 use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step, Table, TableFamily};
 
-/// The table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks of its
-/// own.
+/// Returns the table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks
+/// of its own.
 fn table(link: &str) -> Table {
     Table::read(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
 }
 
-/// The beginning of the names of the tables.
+/// The prefix of the table names. The name of the sandbox's link follows.
 pub(crate) const TABLE_PREFIX: &str = "cnm-ingress-";
 const CHAIN: &str = "redirect-ingress";
 
-/// Creates the rules in the network namespace of the calling thread. Without addresses, it deletes them.
-///
-/// # Errors
-/// If the kernel refuses it.
+/// Replaces the DNAT rules in the calling thread's network namespace. Deletes them if `target` has no addresses.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Question::Table(table)])?;
@@ -29,7 +26,7 @@ pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
         steps.push(Step::DeleteTable(table));
     }
     if !target.addresses.is_empty() {
-        // Called after the chains of iptables in the container: the first chain that redirects a connection decides.
+        // Run after the container's own iptables chains, so that they win: only the first DNAT of a connection counts.
         let hook = Hook::nat(HookPoint::Prerouting, -99);
         let comment = "published ports of all hosts; made by cnm";
         steps.extend([Step::AddTable(table, comment), Step::AddChain(table, CHAIN.into(), Some(hook))]);
@@ -51,9 +48,6 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
 }
 
 /// Whether all rules exist in the network namespace of the calling thread.
-///
-/// # Errors
-/// If the kernel cannot be asked.
 pub fn exists(target: &IngressTarget) -> Result<bool, KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Question::Table(table)])?;

@@ -14,26 +14,26 @@ use crate::nftables::other_tables::FIREWALLD;
 use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Hook, Nft, Notification};
 
-/// The rules of cnm in the tables of others have one of these strings in their comment, their chain or their target.
+/// Strings that identify cnm's rules in other programs' tables, by the rule's comment, chain or target.
 const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 
-/// What a transaction may have done to containers, from the least to the worst.
+/// How badly a transaction may have affected containers, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another firewall may drop their packets, or be meant to.
+    /// Another firewall has changed. It may drop the packets of containers, or cnm's accept rules may override it.
     Possible,
-    /// Rules or elements of cnm are deleted.
+    /// Some of cnm's rules or set elements were deleted.
     RulesDeleted,
-    /// A table of cnm is deleted, with the administrator's rules in it.
+    /// One of cnm's tables was deleted, including the administrator's rules in it.
     TableDeleted,
 }
 
 /// A transaction that may cut off containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirewallChange {
-    /// What it may have done.
+    /// The worst effect that the transaction may have had.
     pub damage: FirewallDamage,
-    /// The name of the program that has sent it. `None` if the kernel has dropped notifications.
+    /// The name of the process that has sent the transaction. `None` if the kernel has dropped notifications.
     pub sender: Option<String>,
 }
 
@@ -46,8 +46,8 @@ pub struct FirewallMonitor {
     forward_chains: ForwardChains,
 }
 
-/// Table and name of the base chains that filter forwarded packets. The notification of a rule does not say whether its
-/// chain is one.
+/// The table and name of each base chain that filters forwarded packets. The monitor keeps this list, because the
+/// notification for a rule does not include the hook of its chain.
 type ForwardChains = HashSet<(String, String)>;
 
 impl FirewallMonitor {
@@ -61,10 +61,7 @@ impl FirewallMonitor {
         Ok(Self { socket, damage: None, forward_chains: list_forward_chains() })
     }
 
-    /// Reads the notifications that have arrived. Does not wait.
-    ///
-    /// # Errors
-    /// If the socket fails.
+    /// Reads the notifications that have arrived. Does not block.
     pub fn read(&mut self) -> io::Result<Vec<FirewallChange>> {
         let Self { socket, damage, forward_chains } = self;
         let mut changes = Vec::new();
@@ -107,7 +104,7 @@ impl AsFd for FirewallMonitor {
     }
 }
 
-/// Empty if the kernel has no nf_tables.
+/// Lists the forward chains of all tables. Returns none if the kernel has no nf_tables.
 fn list_forward_chains() -> ForwardChains {
     let chains = Nft::open(&[]).and_then(|(mut nft, _)| nft.chains(None)).unwrap_or_default();
     let forwarding = chains.iter().filter(|chain| chain.has_hook(Hook::FORWARD));
@@ -129,13 +126,14 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // The accept rules of cnm may have to move. In a table of cnm, the rule may come from a saved file.
+        // A forward chain has changed, so cnm's accept rules may have to move. In cnm's own table, the new rule may
+        // come from a saved ruleset.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
             Some(FirewallDamage::Possible)
         }
-        // The reference plugins delete chains in `nat`.
+        // Ignore the table `nat`, in which the reference plugins routinely delete chains.
         _ if is_own || table == "nat" => None,
-        // The table may have begun or stopped blocking the host's packets.
+        // The table may have become a kill switch, or stopped being one.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,

@@ -27,8 +27,8 @@ fn nodes(family: Family) -> &'static Set {
     if family.is_v6() { &NODES6 } else { &NODES4 }
 }
 
-/// The set of the `podCIDRs` with a direct route that have this netmask. With one set of ranges, the kernel would copy
-/// all elements for each change.
+/// Returns the set of the directly routed `podCIDRs` with the prefix length of `mask`. Each length has its own set,
+/// because the kernel copies all elements of an interval set for each change.
 fn direct(mask: IpNet) -> &'static Set {
     fn sets(version: u8, key: &'static [DataType], bits: u8) -> Vec<Set> {
         (0..=bits).map(|length| Set { table: TABLE, ..set(format!("direct{version}_{length}").leak(), key) }).collect()
@@ -38,18 +38,18 @@ fn direct(mask: IpNet) -> &'static Set {
     &SETS[Family::of(mask.addr()) as usize][usize::from(mask.prefix_len())]
 }
 
-/// What the rules depend on.
+/// The settings of this node from which the rules of `inet cnm-pods` are built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodRules {
     /// The `podCIDRs` of this node.
     pub pod_cidrs: Vec<IpNet>,
     /// The name of the tunnel device.
     pub tunnel: &'static str,
-    /// `None` if the tunnel checks its senders itself.
+    /// The VXLAN endpoint whose senders are filtered. `None` if the tunnel authenticates its senders itself.
     pub vxlan: Option<VxlanEndpoint>,
-    /// One subnet for each family and prefix length of [`PodElements::direct`].
+    /// The prefix lengths that occur in [`PodElements::direct`], as one subnet per family and length.
     pub direct_masks: BTreeSet<IpNet>,
-    /// The subnets that see the addresses of pods.
+    /// The destinations for which the packets of pods are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
 }
 
@@ -58,7 +58,7 @@ pub struct PodRules {
 pub struct VxlanEndpoint {
     /// The node's address.
     pub address: IpAddr,
-    /// The name of the interface that has it.
+    /// The name of the interface with the node's address.
     pub uplink: String,
     /// UDP port.
     pub port: u16,
@@ -68,10 +68,10 @@ pub struct VxlanEndpoint {
     pub is_used: bool,
 }
 
-/// What the sets have for other nodes.
+/// The set elements that describe the other nodes.
 #[derive(Debug, Default)]
 pub struct PodElements {
-    /// Their addresses.
+    /// The addresses of the other nodes.
     pub nodes: BTreeSet<IpAddr>,
     /// The `podCIDRs` with a direct route.
     pub direct: BTreeSet<IpNet>,
@@ -88,7 +88,7 @@ impl PodElements {
 /// Elements by the name of their set and their key.
 type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
-/// The table, in the network namespace in which it was opened.
+/// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct PodTable {
     nft: Nft,
@@ -96,7 +96,7 @@ pub struct PodTable {
 }
 
 impl PodTable {
-    /// Opens a socket.
+    /// Opens a socket for nf_tables, without creating the table.
     ///
     /// # Errors
     /// If the kernel has no nf_tables.
@@ -105,9 +105,6 @@ impl PodTable {
     }
 
     /// Creates or corrects the table. Returns the number of changes.
-    ///
-    /// # Errors
-    /// If the kernel refuses one.
     pub fn synchronize(&mut self, rules: &PodRules, elements: &PodElements) -> Result<usize, KernelError> {
         let chains = rules.chains();
         let sets = Vec::from_iter([&NODES4, &NODES6].into_iter().chain(rules.direct_masks.iter().copied().map(direct)));
@@ -117,7 +114,7 @@ impl PodTable {
             self.nft.commit(&Vec::from_iter([table].into_iter().chain(sets.iter().copied().map(Step::AddSet))))?;
         }
 
-        // The elements come first, so that the rules drop no packet of a node.
+        // Write the elements before the rules, which would otherwise drop the packets of valid nodes for a moment.
         let existing = self.nft.elements(&sets)?.into_iter().map(|one| ((one.set.name, one.key), one.set)).collect();
         let count = self.replace(&existing, &elements.keys())?;
         if is_current {
@@ -142,10 +139,10 @@ impl PodTable {
         Ok(existing.iter().map(|rule| (&rule.chain, &rule.comment)).eq(expected))
     }
 
-    /// Replaces some elements by others. Returns the number of changes.
+    /// Replaces the `old` elements by the `new` elements. Returns the number of changes.
     ///
     /// # Errors
-    /// If the sets do not have the old ones, or have a new one.
+    /// If an element to delete is missing, or an element to add already exists.
     pub fn change(&mut self, old: &PodElements, new: &PodElements) -> Result<usize, KernelError> {
         self.replace(&old.keys(), &new.keys())
     }
@@ -162,9 +159,6 @@ impl PodTable {
     }
 
     /// Deletes the table if it exists.
-    ///
-    /// # Errors
-    /// If the kernel refuses it.
     pub fn delete(mut self) -> Result<(), KernelError> {
         let exists = self.nft.ask(&[Question::Table(TABLE)])?.answers[0].exists();
         if exists { self.nft.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
@@ -172,7 +166,8 @@ impl PodTable {
 }
 
 impl PodRules {
-    /// In the order of creation. The comments have the addresses, so that rules from a saved file are noticed.
+    /// Returns the chains in creation order. The rule comments contain the addresses, so that outdated rules from a
+    /// saved ruleset can be recognised by their comments.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
         let to_pods = self.pod_cidrs.iter().filter_map(|own| {
@@ -182,12 +177,12 @@ impl PodRules {
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
-        // Before the chains of other programs, which could masquerade what is dropped here.
+        // Run before other programs' NAT chains, which could masquerade the packets that this chain must drop.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
 
         if let Some(vxlan) = &self.vxlan {
-            // Packets of pods with direct routes do not pass the hook `input`.
+            // If the tunnel is unused, filter in the input hook, which costs the forwarded packets of pods nothing.
             let (name, point) =
                 if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
@@ -223,7 +218,7 @@ impl PodRules {
         }));
         let exempt = |subnet: &IpNet| unchanged(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
-        // Without random ports, simultaneous connections of two pods can choose the same one, and lose a packet.
+        // Without random source ports, simultaneous connections of two pods can get the same port, and lose a packet.
         let masquerade = |own: &IpNet| Rule::default().saddr(*own).then([Expression::MasqueradeRandomly]);
         rules.extend(self.pod_cidrs.iter().map(|own| masquerade(own).comment("others see the node's address")));
         rules
@@ -244,8 +239,9 @@ impl VxlanEndpoint {
         let family = Family::of(self.address);
         let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));
         let mut rules = Vec::new();
-        // During a change of the mode, a node with a direct route still receives through the tunnel. That is safe with
-        // IPv4 only, where the kernel does not forward a packet with an address of its own as the source.
+        // While the cluster changes its routing mode, a node with direct routes still receives through the tunnel.
+        // Allow that only for IPv4, where a pod cannot forge its node's address: the kernel does not forward such a
+        // packet.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

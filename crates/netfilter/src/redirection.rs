@@ -19,14 +19,14 @@ pub struct Redirection {
     pub protocol: Protocol,
     /// The host's port.
     pub port: u16,
-    /// The address of the host, if packets to its other addresses are not redirected.
+    /// The host address at which the port is published. `None` means all addresses.
     pub host: Option<IpAddr>,
     /// Address and port of the endpoint.
     pub target: (IpAddr, u16),
 }
 
 impl Redirection {
-    /// The redirections of a publication.
+    /// Returns the redirections of a publication.
     pub(crate) fn of(publication: &Publication) -> impl Iterator<Item = Self> {
         let target = publication.target.addr();
         let family = Family::of(target);

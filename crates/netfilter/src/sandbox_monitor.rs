@@ -11,15 +11,15 @@ use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Notification};
 use crate::{dns_redirection, ingress_target};
 
-/// How many datagrams one call reads at most. A container can send them without end.
+/// The maximum number of datagrams per `read`, because a container can cause an endless stream of notifications.
 const MAX_DATAGRAMS: usize = 10_000;
 
-/// A transaction that has deleted rules of cnm in a sandbox.
+/// A transaction that has deleted cnm's rules in a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxChange {
-    /// The id that the host has for the network namespace.
+    /// The id (nsid) of the sandbox's network namespace on the host.
     pub netns_id: i32,
-    /// The name of the program that has sent it.
+    /// The name of the process that has sent the transaction.
     pub sender: String,
 }
 
@@ -43,10 +43,8 @@ impl SandboxMonitor {
         Ok(Self { socket, damaged: BTreeSet::new() })
     }
 
-    /// Reads the notifications that have arrived. Does not wait. `None` stands for some that the kernel has dropped.
-    ///
-    /// # Errors
-    /// If the socket fails.
+    /// Reads the pending notifications without blocking. A `None` in the result means that the kernel has dropped
+    /// notifications.
     pub fn read(&mut self) -> io::Result<Vec<Option<SandboxChange>>> {
         let mut changes = Vec::new();
         for _ in 0..MAX_DATAGRAMS {

@@ -7,12 +7,12 @@ use std::os::fd::AsFd;
 use netlink::Netlink;
 use system::grace_period::ParkedSocket;
 
-/// A netfilter socket. After any process has deleted something in nf_tables, closing one waits for a grace period. So
-/// it is parked.
+/// A netfilter socket that becomes a [`ParkedSocket`] when it is dropped. A plain close would wait for an RCU grace
+/// period if any process has just deleted something in nf_tables.
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// Set at the end. It is dropped after the socket.
+    /// Set by `drop`. This field must come after `socket`, so that it is dropped later.
     parked: Option<ParkedSocket>,
 }
 

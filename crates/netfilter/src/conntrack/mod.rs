@@ -1,7 +1,7 @@
 //! Deletes tracked connections after the published ports have changed.
 //!
-//! The kernel sends the packets of a connection where it sent the first one. TCP connections end by themselves, but
-//! clients of UDP and SCTP may use the same ports for a long time.
+//! The kernel applies the NAT decision for a connection's first packet to all later packets. TCP connections end by
+//! themselves, but a UDP or SCTP client may keep its source port, and so the old destination, for a long time.
 
 mod socket;
 
@@ -20,8 +20,8 @@ pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 /// The protocols whose conntrack entries must be deleted when a published port changes.
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
-/// Deletes connections to ports that an attachment has published, unless they lead to an endpoint in
-/// `of_same_ports`: the redirections of these ports, also those of the container's other attachments.
+/// Deletes the conntrack entries of newly published UDP and SCTP ports that still lead to an old destination.
+/// `of_same_ports` lists the valid destinations, including the container's other attachments.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     of_same_ports: &[Redirection],
@@ -32,7 +32,7 @@ pub(crate) fn delete_misdirected(
 
     delete(redirections, &mut |redirection, flow| {
         let same_port = of_same_ports.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
-        // Other hosts of an overlay may have containers with the port.
+        // Keep connections to ingress addresses: they lead to containers that publish the port on other hosts.
         if same_port.iter().any(|other| other.target == flow.answers_from) || is_ingress_address(flow.answers_from.0) {
             return Ok(false);
         }
@@ -50,12 +50,11 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
     })
 }
 
-/// Deletes connections to `changed` ports of all hosts that do not lead to a container of the port.
+/// Deletes the conntrack entries of the `changed` ingress ports that do not lead to a current container of the port.
 ///
-/// Those to containers that only `earlier` has are deleted with TCP, too. The client's next packet goes to another
-/// container, which refuses it, so that the client connects again. An unreachable container keeps its established
-/// connections; the others work with any container. UDP clients also leave a drained container, because they might
-/// never end their connections.
+/// If a container is only in `earlier`, its TCP entries are deleted, too. The client's next packet reaches another
+/// container, whose reset makes the client reconnect. A container on an unreachable host keeps only its established TCP
+/// and SCTP connections. A drained container loses its UDP clients, which might otherwise never leave.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,
@@ -64,7 +63,7 @@ pub(crate) fn delete_without_target(
 ) -> Result<(), KernelError> {
     let no_targets = PortTargets::default();
 
-    // The kernel looks through its whole table for each request, so all ports of a family and a protocol are one.
+    // The kernel scans the whole conntrack table for each request, so send only one per family and protocol.
     let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
     for &(protocol, port) in changed {
         let earlier = earlier.get(&(protocol, port)).unwrap_or(&no_targets);
@@ -94,9 +93,9 @@ pub(crate) fn delete_without_target(
                 _ if wanted.unreachable.contains(&target) => protocol == Protocol::Udp || !flow.has_reply,
                 _ if earlier.contains(&target) => flow.to != target.ip(),
                 _ if !PROTOCOLS.contains(&protocol) => false,
-                // It began while the port had no container.
+                // The connection was not redirected: it began while the port had no container.
                 address if address == flow.to => own_addresses.contains(address)?,
-                // An earlier process has redirected it.
+                // The rules of an earlier `overlay-agent` process have redirected the connection.
                 address => is_ingress_address(address),
             };
             if is_misdirected {
@@ -108,7 +107,7 @@ pub(crate) fn delete_without_target(
     Ok(())
 }
 
-/// Asks the kernel only once whether an address belongs to the host.
+/// A cache that asks the kernel only once per address whether the address belongs to the host.
 struct OwnAddresses {
     is_own_address: IsOwnAddress,
     cache: BTreeMap<IpAddr, bool>,
@@ -129,7 +128,7 @@ impl OwnAddresses {
     }
 }
 
-/// The redirections of [`PROTOCOLS`], by the port of the host.
+/// Groups the UDP and SCTP redirections by host port.
 fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>> {
     let mut by_port: HashMap<_, Vec<&Redirection>> = HashMap::new();
     for redirection in redirections.iter().filter(|redirection| PROTOCOLS.contains(&redirection.protocol)) {
@@ -138,7 +137,7 @@ fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>>
     by_port
 }
 
-/// Deletes the connections to the host ports of some redirections that `select` selects.
+/// Deletes each connection to a host port of `redirections` for which `select` returns true.
 fn delete(
     redirections: &[Redirection],
     select: &mut dyn FnMut(&Redirection, &Flow) -> Result<bool, KernelError>,

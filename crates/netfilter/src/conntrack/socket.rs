@@ -51,7 +51,7 @@ const NESTED: u16 = 0x8000;
 const BY_PROTOCOL: u32 = 1 << 3;
 const BY_PORT: u32 = 1 << 5;
 
-/// Deletions in one send. The answers must fit into the socket's buffer.
+/// The number of deletions in one send. The kernel's replies must fit into the socket's buffer.
 const AT_ONCE: usize = 64;
 
 /// One tracked connection.
@@ -59,14 +59,14 @@ const AT_ONCE: usize = 64;
 pub(crate) struct Flow {
     /// The address to which the first packet was sent.
     pub(crate) to: IpAddr,
-    /// The source of the answers: `to`, or the endpoint to which the packets are redirected.
+    /// The source of the reply packets: `to` without DNAT, or else the endpoint to which the connection is redirected.
     pub(crate) answers_from: (IpAddr, u16),
     /// Whether a packet has come back.
     pub(crate) has_reply: bool,
     protocol: u8,
     /// The port to which the first packet was sent.
     pub(crate) port: u16,
-    /// The original tuple, the id and the zone identify the connection. They are sent back as the kernel has sent them.
+    /// The raw original tuple. Together with `id` and `zone`, it identifies the connection in a request to delete it.
     tuple: Vec<u8>,
     id: Vec<u8>,
     zone: Option<Vec<u8>>,
@@ -76,7 +76,7 @@ const fn header(family: Family) -> [u8; HEADER] {
     [nfproto(family), 0, 0, 0]
 }
 
-/// A socket in the network namespace of the calling thread.
+/// A conntrack socket in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub(crate) struct Conntrack {
     socket: NetfilterSocket,
@@ -88,10 +88,11 @@ impl Conntrack {
         Ok(Self { socket: socket.map_err(|error| KernelError::io("open connection tracking", &error))? })
     }
 
-    /// The connections whose first packet was sent to one of these ports.
+    /// Returns the connections whose first packet was sent to one of these ports.
     ///
-    /// Since 5.8 the kernel filters by protocol and by one port. It looks through its whole table for each request,
-    /// which takes some milliseconds even if it is empty. So several ports are one request, filtered by protocol.
+    /// Since Linux 5.8, the kernel can filter by protocol and by a single port. Each request scans the whole table,
+    /// which takes milliseconds even if it is empty. So several ports share one request, and this function filters by
+    /// port.
     pub(crate) fn flows(
         &mut self,
         family: Family,
@@ -126,7 +127,7 @@ impl Conntrack {
         }
     }
 
-    /// Deletes connections. It is no error if some have ended meanwhile.
+    /// Deletes connections. Ignores connections that have ended meanwhile.
     pub(crate) fn delete(&mut self, flows: &[Flow]) -> Result<(), KernelError> {
         let io = |error: &io::Error| KernelError::io("delete connections", error);
         for some in flows.chunks(AT_ONCE) {

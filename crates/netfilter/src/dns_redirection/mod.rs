@@ -1,5 +1,5 @@
-//! Redirects the DNS queries of a sandbox to the sockets of `cnm-resolver` in it. So port 53 is free for a DNS server
-//! in the container.
+//! Redirects a sandbox's DNS queries to the sockets that `cnm-resolver` has in that sandbox. This leaves port 53 free
+//! for a DNS server in the container.
 
 mod stateless;
 
@@ -17,7 +17,7 @@ use crate::wire::{
 
 /// The table in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
-/// The base chain for queries, with both methods.
+/// The base chain that matches DNS queries. It has the same name with either [`DnsMethod`].
 const CHAIN: &str = "redirect-dns";
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
@@ -27,25 +27,26 @@ const fn map(name: &'static str, key: &'static [DataType], value: &'static [Data
     Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous: 0 }
 }
 
-/// Address, protocol and port of a question -> address and port of the resolver's socket. Only NAT looks packets up
-/// here. With both methods, the maps say what is installed.
+/// Maps address, protocol and port of a query to address and port of the resolver's socket. Only the NAT rules use the
+/// map for packets, but both methods use it to record what is installed.
 static V4: Set = map("questions4", &[Ipv4, DataType::Protocol, Port], &[Ipv4, Port]);
 static V6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Port]);
 
 /// The addresses whose port 53 is redirected, each with the resolver's UDP socket for it.
 pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
-/// The address of the TCP socket that belongs to the UDP socket at `address`.
+/// Returns the address of the TCP socket that belongs to the UDP socket at `address`.
 ///
-/// A transparent proxy in the sandbox takes all TCP connections but those to 127.0.0.1 and `::1`. It would connect to
-/// the socket itself, and not recognise responses that are rewritten to come from port 53.
+/// A transparent proxy in the sandbox intercepts all TCP connections except to 127.0.0.1 and `::1`. It would connect to
+/// the socket itself, and not recognise responses that are rewritten to come from port 53. So an IPv4 loopback socket
+/// uses 127.0.0.1 for TCP.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;
     if is_redirected && address.is_ipv4() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address }
 }
 
-/// The resolver's socket for a protocol. `target` is one of [`DnsTargets`].
+/// Returns the address of the resolver's socket for a protocol. `target` is the address of the UDP socket.
 fn socket_for(protocol: Protocol, target: SocketAddr) -> SocketAddr {
     if protocol == Protocol::Tcp { tcp_socket_address(target) } else { target }
 }
@@ -53,25 +54,25 @@ fn socket_for(protocol: Protocol, target: SocketAddr) -> SocketAddr {
 /// How queries are redirected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DnsMethod {
-    /// Rules rewrite each query and response, so each address needs a socket of its own. The kernel refuses that in
-    /// user namespaces.
+    /// Rules rewrite each query and response without conntrack, so each address needs its own socket. The kernel
+    /// refuses such rules in user namespaces.
     Stateless,
-    /// By NAT. The sandbox then tracks all its connections, which costs a fifth of their CPU time.
+    /// DNAT redirects the queries. The sandbox then tracks all its connections, which costs a fifth of their CPU time.
     Nat,
 }
 
-/// The redirection in the network namespace of the calling thread.
+/// The DNS redirection rules in the network namespace of the calling thread.
 ///
-/// It has a netlink socket. To close it takes 10 to 20 ms after something was deleted.
+/// Dropping this value closes a netlink socket, which takes 10 to 20 ms if rules were deleted.
 #[derive(Debug)]
 pub struct DnsRedirection {
     nft: Nft,
-    /// `None` without the table.
+    /// The method of the installed rules. `None` if the table does not exist.
     method: Option<DnsMethod>,
 }
 
 impl DnsRedirection {
-    /// Looks at the table.
+    /// Opens a socket, and finds out which method the installed rules use.
     ///
     /// # Errors
     /// If the kernel has no nf_tables.
@@ -81,16 +82,14 @@ impl DnsRedirection {
         Ok(Self { nft, method: view.answers[0].exists().then_some(method) })
     }
 
-    /// The method of the rules that exist.
+    /// Returns the method of the installed rules, or `None` if there are no rules.
     #[must_use]
     pub const fn method(&self) -> Option<DnsMethod> {
         self.method
     }
 
-    /// Redirects the queries to exactly these addresses.
-    ///
-    /// # Errors
-    /// If the kernel refuses it.
+    /// Installs the rules that redirect queries for the addresses in `targets`, and deletes the rules for other
+    /// addresses.
     pub fn set(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<(), KernelError> {
         let chains = chains(method, targets);
         let wanted = elements(targets);
@@ -107,7 +106,7 @@ impl DnsRedirection {
             }
         }
 
-        // With NAT, changing the elements keeps the connections.
+        // Rebuild the table, unless only elements of the NAT maps change: updating them in place keeps the connections.
         if steps.is_empty() || method == DnsMethod::Stateless {
             steps.clear();
             if self.method.is_some() {
@@ -124,9 +123,6 @@ impl DnsRedirection {
     }
 
     /// Deletes the table, if it exists.
-    ///
-    /// # Errors
-    /// If the kernel refuses it.
     pub fn delete(&mut self) -> Result<(), KernelError> {
         if self.method.take().is_some() {
             self.nft.commit(&[Step::DeleteTable(TABLE)])?;
@@ -135,12 +131,9 @@ impl DnsRedirection {
     }
 
     /// Whether the queries to all these addresses are redirected.
-    ///
-    /// # Errors
-    /// If the kernel cannot be asked.
     pub fn exists(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<bool, KernelError> {
         let Some(method) = self.method else { return Ok(false) };
-        // The sockets do not matter for the keys, and for the number of rules.
+        // Use dummy sockets: only the keys of the maps and the number of rules are compared.
         let targets = addresses.iter().map(|address| (*address, SocketAddr::new(*address, 0))).collect();
         let chains = chains(method, &targets);
         let wanted = elements(&targets);
@@ -175,7 +168,7 @@ fn elements(targets: &DnsTargets) -> Vec<Element> {
         .collect()
 }
 
-/// All chains, each after those to which it jumps.
+/// Returns all chains of the table in creation order: the target of a jump comes first.
 fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
     if method == DnsMethod::Stateless {
         return stateless::chains(targets);
@@ -188,7 +181,7 @@ fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
             .then([Expression::Dnat { family }])
             .comment("to the resolver's socket in this sandbox")
     };
-    // The first chain that redirects a connection decides, so ours comes before those of iptables.
+    // The first chain that redirects a connection wins, so run before the NAT chains of iptables (-100).
     let hook = Hook::nat(HookPoint::Output, -101);
     let rules = [(Family::V4, &V4), (Family::V6, &V6)].map(rule).into();
     vec![Chain { table: TABLE, name: CHAIN.into(), hook: Some(hook), rules }]

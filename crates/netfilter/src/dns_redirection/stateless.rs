@@ -1,7 +1,7 @@
 //! The rules that redirect queries without connection tracking.
 //!
-//! A query is rewritten before all other chains, and a response after those of the hooks output and postrouting. So a
-//! firewall in the container sees the same packets as with NAT, and tracks them as one connection.
+//! A query is rewritten before all other chains, and a response after the output and postrouting chains. So a firewall
+//! in the container sees the same packets as with NAT, and tracks them as one connection.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,13 +16,14 @@ pub(super) const QUERIES: &str = "queries";
 /// The chain that rewrites responses.
 const RESPONSES: &str = "responses";
 
-/// Before the table `raw` and connection tracking. The kernel routes the packet again.
+/// Runs before the table `raw` and conntrack. The type `route` makes the kernel route the rewritten packet again.
 const OUTPUT: Hook = Hook::route(HookPoint::Output, -350);
 const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
 const LO: u32 = 1;
 
-/// All chains, each after those to which it jumps. Other packets pass one comparison in each base chain.
+/// Returns all chains in creation order: the target of a jump comes first. Unrelated packets cost only one comparison
+/// in each base chain.
 pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     let mut queries = Vec::new();
     let mut responses = Vec::new();
@@ -55,8 +56,8 @@ fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
 }
 
-/// Restores the query that an ICMP error quotes. Otherwise clients would wait for their timeout while the resolver is
-/// not running.
+/// Returns the rule that restores the original destination in the query that an ICMP "port unreachable" quotes. Without
+/// it, clients would wait for their timeout while the resolver is not running.
 fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     const CHECKSUM: Option<u32> = Some(2);

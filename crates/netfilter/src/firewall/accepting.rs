@@ -1,4 +1,5 @@
-//! Accepting forwarded packets ([`Intent::Forward`]) by each backend, and the rules of the reference plugin.
+//! ADD, CHECK and DEL of the plugin `firewall` ([`Intent::Forward`]) for each backend. CHECK and DEL also handle rules
+//! that the reference plugin has created.
 
 use std::collections::HashSet;
 
@@ -25,18 +26,19 @@ pub(super) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwardin
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Those with the backend iptables. nftables and firewalld need only what [`Required`] has.
+/// Returns the forwarding intents with the iptables backend. For nftables and firewalld, [`Required`] covers
+/// everything.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
 
-/// The addresses that the reference plugin adds to a zone of firewalld.
+/// Returns the addresses that the reference plugin adds to a zone of firewalld.
 fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
     known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
 }
 
 impl HostFirewall {
-    /// The intents with a backend instead of [`ForwardingBackend::Auto`].
+    /// Returns a copy of the intents in which the host's preferred backend replaces [`ForwardingBackend::Auto`].
     pub(super) fn with_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
         let mut intents = intents.to_vec();
         for intent in &mut intents {
@@ -71,7 +73,8 @@ impl HostFirewall {
         }
     }
 
-    /// Whether programs read and write the rules in separate steps.
+    /// Whether the accept rules may be changed by `iptables-save` and `iptables-restore`. Reading and writing are then
+    /// separate steps, which need the exclusive host lock.
     pub(super) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
@@ -83,7 +86,7 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, which include the driver's.
+    /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, including the rules of its driver.
     pub(super) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
@@ -100,7 +103,8 @@ impl HostFirewall {
         accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, accept::SubnetState::Known)
     }
 
-    /// Installs what iptables needs. nftables is complete already.
+    /// Installs the forwarding rules of the iptables backend. `install_nftables` has already handled the other
+    /// backends.
     pub(super) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
@@ -118,13 +122,14 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// One sentence for each object that is missing or different.
+    /// Returns a message for each object that is missing or different.
     pub(super) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = self.compare_nftables(owner, intents)?;
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // 6580995 and 1d1cf5d did not record what other tables accept.
+                // COMPAT(0.1.0-beta): compare only the rules in other tables, because old attachments have no record
+                // chain.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
@@ -140,14 +145,14 @@ impl HostFirewall {
         Ok(differences)
     }
 
-    /// Whether the reference plugin has installed everything, in iptables or firewalld.
+    /// Whether the reference plugin has installed all forwarding rules for the intents, in iptables or firewalld.
     fn is_forwarded_by_reference(&mut self, intents: &[Intent]) -> Result<bool, KernelError> {
         for forwarding in forwardings(intents) {
             let addresses = single_addresses(&[forwarding]);
             if self.has_firewalld() && firewalld::compare(&forwarding.zone, &addresses)?.is_empty() {
                 continue;
             }
-            // With `backend: iptables`, it uses iptables also beside firewalld.
+            // With `backend: iptables`, the reference plugin uses iptables even while firewalld runs.
             let mut nft = self.nft()?;
             let answers = match &mut nft {
                 Some(nft) => nft.ask(&iptables::QUESTIONS)?.answers,
@@ -161,8 +166,8 @@ impl HostFirewall {
         Ok(true)
     }
 
-    /// Deletes what belongs to one endpoint from every backend, and the rules of the reference plugin for the `known`
-    /// addresses. Shared rules are deleted with the network's last endpoint.
+    /// Deletes an endpoint's forwarding rules from every backend, and the reference plugin's rules for the `known`
+    /// addresses. Shared rules stay until the network's last endpoint is deleted.
     pub(super) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.with_backends(known);
@@ -178,7 +183,7 @@ impl HostFirewall {
         self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|one| *one == tag)
     }
 
-    /// Deletes what belongs to endpoints of `network` that are not `valid` from every backend.
+    /// Deletes, from every backend, the forwarding rules of `network`'s endpoints that are not in `valid`.
     pub(super) fn remove_invalid_forwarding(
         &mut self,
         network: &str,
@@ -198,8 +203,8 @@ impl HostFirewall {
         self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 
-    /// `has_elements` says whether our table has elements of the selected endpoints, `programs` which iptables may have
-    /// rules.
+    /// Deletes the forwarding rules of the selected endpoints. `has_elements` says whether `inet cnm` has elements for
+    /// them, and `programs` lists the variants of iptables that may have rules.
     fn delete_forwarding(
         &mut self,
         network: &str,
@@ -224,7 +229,8 @@ impl HostFirewall {
         {
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
-                // These elements are deleted last, so the next call finds what could not be deleted.
+                // Delete these elements last: after a failure, the next DEL or GC needs them to find the remaining
+                // rules.
                 errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
             }
         }
@@ -235,8 +241,8 @@ impl HostFirewall {
     }
 }
 
-/// The function that deletes unused accept rules from iptables for DEL or GC of a network. It returns the steps for
-/// nf_tables.
+/// Returns a callback for DEL or GC of a network, which deletes unused accept rules from iptables and marks their
+/// subnets for removal from firewalld. The callback returns the steps for the nf_tables transaction.
 pub(super) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = accept::delete(nft, accepts)?;

@@ -14,16 +14,14 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &owner.tag()))
     }
 
-    /// Deletes the published ports of an attachment from `table inet cnm` only. Its connections go on.
+    /// Deletes an attachment's published ports from `table inet cnm`. Keeps its iptables rules and conntrack entries.
     pub fn delete_ports_in_nftables(&mut self, owner: &Owner) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| ports::delete(nft, &owner.tag()).map(drop))
     }
 
-    /// Masquerades the addresses of an attachment by the rules of the reference plugins, beside those that it has.
-    ///
-    /// # Errors
-    /// When the kernel or iptables refuses the change.
+    /// Adds iptables rules in the reference plugins' format that masquerade an attachment's addresses. The attachment's
+    /// existing rules stay.
     pub fn masquerade_by_iptables(&mut self, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
         let masqueraded = Masqueraded { addresses: addresses.to_vec(), ..Masqueraded::default() };
         masquerade::install(self.nft()?, owner, &masqueraded)

@@ -20,42 +20,44 @@ use crate::wire::{Answer, Nft, cache};
 /// The firewall of the network namespace in which it is first used.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The socket, once it was needed.
+    /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
     /// The answers to [`upgrade::QUESTIONS`], until [`HostFirewall::upgrade`] has used them.
     versions: Vec<Answer>,
-    /// Whether the kernel has the modules for our rules, once it was needed.
+    /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
-    /// Somebody has removed a subnet from its zone of firewalld.
+    /// Whether a comparison has found a subnet missing from its firewalld zone.
     pub(super) has_left_zone: bool,
-    /// What the last installation needs in firewalld, which is called after the host lock is released.
+    /// The zone members that the last `install` needs. They are added after the host lock is released.
     pub(super) planned_members: Vec<ZoneMembers>,
-    /// A comparison has found differences. Then the installation looks at what ADD takes for granted.
+    /// Whether `compare` has found differences. If so, `install` also checks the rules that a normal ADD skips for
+    /// speed.
     pub(super) has_differences: bool,
-    /// See [`model::Firewall::has_met_loaded_rules`].
+    /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
     pub(super) has_met_loaded_rules: bool,
-    /// An installation has added users of shared chains.
+    /// Whether `install` has added an owner to a shared chain.
     pub(super) has_new_users: bool,
-    /// An installation has found another value of `acceptPublishedPorts` than the plugin `firewall` has.
+    /// Whether `install` has found a recorded `acceptPublishedPorts` that differs from the configuration.
     pub(super) has_changed_setting: bool,
     pub(super) is_own_address: IsOwnAddress,
-    /// Whether firewalld is running, once it was needed.
+    /// Whether firewalld is running. `None` until the first check.
     pub(super) has_firewalld: Option<bool>,
 }
 
-/// `EINVAL` and `EPROTONOSUPPORT`: the answers of a kernel without nf_tables.
+/// The errors of a kernel without nf_tables.
 const WITHOUT_NFTABLES: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
-/// `ENOENT`, `EOPNOTSUPP` and `EAFNOSUPPORT`: the answers of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
+/// The errors of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
 const WITHOUT_BRIDGES: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 
-/// The first kernel with values of more than 16 bytes in maps: an IPv6 address and a port.
+/// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
-/// The administrator's chain of iptables, unless a configuration names another one.
+/// The default name of the iptables chain for the administrator's rules.
 pub(super) const ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 impl HostFirewall {
-    /// Opens nothing yet. `is_own_address` is called when connections to published ports are deleted.
+    /// Creates the firewall without opening a socket. `is_own_address` helps to select the conntrack entries of
+    /// published ports.
     #[must_use]
     pub const fn new(is_own_address: IsOwnAddress) -> Self {
         Self {
@@ -73,7 +75,7 @@ impl HostFirewall {
         }
     }
 
-    /// A number that changes with each change of any rule of nftables.
+    /// Returns the generation of nf_tables, which changes with every transaction of any program.
     ///
     /// # Errors
     /// When the kernel has no nf_tables.
@@ -81,7 +83,7 @@ impl HostFirewall {
         self.required_nft()?.generation()
     }
 
-    /// The socket for nf_tables. `None` if this kernel has no nf_tables, and therefore no rules in it.
+    /// Returns the socket for nf_tables. `None` if this kernel has no nf_tables, and therefore no rules in it.
     pub(super) fn nft(&mut self) -> Result<Option<&mut Nft>, KernelError> {
         match self.required_nft() {
             Err(error) if WITHOUT_NFTABLES.contains(&error.errno) => Ok(None),
@@ -89,7 +91,7 @@ impl HostFirewall {
         }
     }
 
-    /// The socket for nf_tables. Fails if this kernel has no nf_tables.
+    /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(super) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, versions, has_modules, .. } = self;
         let open = || {
@@ -104,15 +106,16 @@ impl HostFirewall {
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
     }
 
-    /// Upgrades our tables if their layout is outdated. Everything but CHECK calls it before it looks at them.
+    /// Upgrades cnm's tables if their layout is outdated. Every verb except CHECK calls this before it reads the
+    /// tables.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
         self.nft()?;
         let versions = std::mem::take(&mut self.versions);
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&versions) {
             if table == INET {
-                // First, so that the next call repeats it after SIGKILL. Ignore errors: they would fail the DEL of any
-                // network, and CHECK reports the rules that are left.
+                // Upgrade the accept rules before the table, so that the next call repeats both after SIGKILL. Ignore
+                // errors: they would fail the DEL of every network, and CHECK reports rules that stay outdated.
                 let _ = upgrade_accepts(nft);
             }
             upgrade::upgrade(nft, table)?;
@@ -136,7 +139,7 @@ impl HostFirewall {
         self.has_modules.clone().unwrap_or(Ok(()))
     }
 
-    /// Creates the objects of our tables that `intents` need, then the accept rules of iptables.
+    /// Creates the objects of cnm's tables that `intents` need, then the accept rules of iptables.
     pub(super) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = Required::of(owner, intents);
         if self.nft()?.is_none() {
@@ -189,7 +192,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Creates the filter of the subnets that iptables masquerades, if the kernel can have it.
+    /// Adds the subnets that iptables masquerades to cnm's forward filter, which drops invalid packets and clamps the
+    /// MSS. Does nothing if the kernel does not support the filter.
     pub(super) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
         let required = Required::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
@@ -198,19 +202,19 @@ impl HostFirewall {
             return;
         }
 
-        // Ignore the error: the backend iptables is also for kernels that lack modules of nftables.
+        // Ignore the error: the iptables backend must also work on kernels that lack nftables modules.
         let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new())).unwrap_or_default();
         self.note(installed);
     }
 
-    /// Notes what an installation has found.
+    /// Remembers whether `ruleset::install` has met new chain owners, or owners from a saved ruleset.
     pub(super) const fn note(&mut self, installed: Installed) {
         self.has_new_users |= installed.has_new_users;
         self.has_met_loaded_rules |= installed.had_loaded_users;
     }
 
-    /// Corrects the accept rules in other tables after these have changed. ADD does that only for a new
-    /// subnet, because it would have to list all chains.
+    /// Corrects the accept rules in other programs' tables if `compare` has found differences. A normal ADD corrects
+    /// them only for a new subnet, because it has to list all chains.
     pub(super) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());
@@ -218,7 +222,7 @@ impl HostFirewall {
         self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, accepts)?)))
     }
 
-    /// Compares the objects of our tables and the accept rules of iptables.
+    /// Compares the objects of cnm's tables and the accept rules of iptables.
     pub(super) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let required = Required::of(owner, intents);
         if required.is_empty() {
@@ -237,7 +241,7 @@ impl HostFirewall {
     }
 }
 
-/// Says what a kernel with nf_tables lacks, if that is the reason for an error.
+/// Replaces the message of an error by the name of the missing kernel feature, if one has caused the error.
 pub(super) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
     const LABELS: &str =
         "the rules of published ports need CONFIG_NF_CONNTRACK_LABELS; use the iptables backend on this kernel";
@@ -248,7 +252,7 @@ pub(super) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
     }
 }
 
-/// The version of the running kernel: major, minor.
+/// Returns the version of the running kernel: major, minor.
 fn kernel_version() -> Option<(u32, u32)> {
     let system = nix::sys::utsname::uname().ok()?;
     let text = system.release().to_str()?;

@@ -1,4 +1,4 @@
-//! Ports that all hosts of an overlay publish, for `overlay-agent`.
+//! The functions by which `overlay-agent` manages ingress ports: ports that all hosts of an overlay publish.
 
 use model::{Family, KernelError, Protocol, Publication};
 
@@ -13,18 +13,18 @@ use crate::nftables::ports::{HeldPort, list};
 use crate::wire::{Nft, Question};
 
 impl HostFirewall {
-    /// The published ports of all containers on this host.
+    /// Returns the published ports of all containers on this host.
     pub fn held_ports(&mut self) -> Result<Vec<HeldPort>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// The ports that this host publishes for the containers of all hosts.
+    /// Returns the ports that this host publishes for the containers of all hosts.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the ports of overlays. `earlier` are the ports of the last call: connections to containers that only
-    /// they have end.
+    /// Publishes the `wanted` ingress ports. `earlier` is the argument of the previous call: connections to containers
+    /// that have been removed since then are deleted.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
@@ -32,14 +32,14 @@ impl HostFirewall {
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
-    /// Tells the bridges which host has which ingress addresses.
+    /// Writes the maps from ingress addresses to hosts, by which a bridge sends responses back to the right host.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
         self.upgrade()?;
         hosts::set(self.required_nft()?, hosts)
     }
 }
 
-/// Checks that the network of a container can publish ports on every host.
+/// Checks that the container's network has ingress enabled.
 pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();

@@ -58,11 +58,11 @@ impl Firewall for HostFirewall {
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Invalid settings fail only now, so that a repair has restored the rules that isolate the network.
+            // Report invalid settings only after the installation, so that a repair still restores the isolation rules.
             FirewallSettings::read()?;
         }
 
-        // Other calls need not list the users.
+        // Looking for contradicting chains lists all chain owners, so an ordinary ADD skips it.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_users
@@ -89,18 +89,19 @@ impl Firewall for HostFirewall {
         if has_accept_rules(intents)
             && let Err(error) = FirewallSettings::read()
         {
-            // An error would end a repair before it has restored the rules that isolate the network.
+            // Report a difference: an error would end a repair before it has restored the isolation rules.
             return Ok(vec![error.to_string()]);
         }
         let intents = self.with_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
-        // What the reference plugins have made before an upgrade may replace masquerading, ports and forwarding.
+        // Compare masquerading, ports and forwarding separately. For each of them, the reference plugins' rules count
+        // as complete, because the container may have started before cnm was installed.
         let (masquerading, rest): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut rest): (Vec<Intent>, Vec<Intent>) =
             rest.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
-        // If the rule is missing, the kernel may not have nftables for bridges.
+        // Do not require the rule against router advertisements: the kernel may lack nftables for bridges.
         rest.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
         let mut differences = self.compare_nftables(owner, &rest)?;
@@ -191,29 +192,27 @@ impl Firewall for HostFirewall {
 }
 
 impl HostFirewall {
-    /// The VXLAN network identifiers of the overlays that ADD has created for another control plane than
-    /// `overlay-agent`.
+    /// Returns the VNIs of the overlays whose control plane is not `overlay-agent`, such as EVPN.
     pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
         self.upgrade()?;
         vxlan_senders::of_other_control_planes(self.required_nft()?)
     }
 
-    /// Upgrades the overlays of 1d1cf5d. Only `overlay-agent` calls it, when it starts: the agent of that release went
-    /// on writing hosts to them.
+    /// Upgrades the rules of overlays that 0.1.0-beta has created. Only a starting `overlay-agent` calls this, because
+    /// the old agent writes to the old sets as long as it runs.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
     }
 
-    /// Accepts VXLAN packets of an overlay from these hosts only, if ADD has created it with
-    /// [`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic). Otherwise nothing is changed. The caller does not need
-    /// the host lock.
+    /// Accepts an overlay's VXLAN packets only from `hosts`. Does nothing unless ADD has created the overlay with
+    /// [`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic). The caller does not need the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
     }
 
-    /// Creates what is missing of the rules, by each backend.
+    /// Creates the missing rules for the intents, each in its backend.
     fn install_intents(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         self.install_nftables(owner, intents)?;
         if has_vxlan(intents) {
@@ -237,7 +236,7 @@ impl HostFirewall {
     }
 }
 
-/// What the selected backends masquerade.
+/// Collects the addresses of the masquerading intents whose backend `select` accepts.
 fn masqueraded(intents: &[Intent], select: impl Fn(Backend) -> bool) -> Masqueraded {
     let mut masqueraded = Masqueraded::default();
     for intent in intents {

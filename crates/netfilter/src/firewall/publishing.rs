@@ -1,4 +1,4 @@
-//! Published ports by each backend, and those of the reference plugin.
+//! Installs, compares and deletes published ports in both backends, including the reference plugin's rules.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ use crate::iptables::tables::has_chain;
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
 
-/// The publications of one backend.
+/// Returns the publications of one backend.
 fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
     let publications = intents.iter().filter_map(|intent| match intent {
         Intent::Publish(publication) if publication.backend == backend => Some(publication),
@@ -28,7 +28,7 @@ pub(super) fn use_iptables(intents: &[Intent]) -> bool {
 }
 
 impl HostFirewall {
-    /// Publishes ports, and deletes connections that still lead elsewhere.
+    /// Publishes ports, and deletes the conntrack entries that still lead to an old destination.
     pub(super) fn install_ports(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let by_nftables = publications(intents, Backend::Nftables);
         if !by_nftables.is_empty() {
@@ -58,7 +58,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Where the published ports of this host's containers lead, in both backends. Those that wait are listed, too.
+    /// Returns the redirections of all published ports on this host, from both backends. Includes ports that wait for
+    /// another container to release the same host port.
     pub fn redirections(&mut self) -> Result<Vec<Redirection>, KernelError> {
         let mut redirections = iptables::host_ports::list_redirections(self.nft()?)?;
         if let Some(nft) = self.nft()? {
@@ -67,7 +68,7 @@ impl HostFirewall {
         Ok(redirections)
     }
 
-    /// One sentence for each object that is missing or different.
+    /// Returns a message for each object that is missing or different.
     pub(super) fn compare_ports(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
         let by_nftables = publications(intents, Backend::Nftables);
@@ -111,7 +112,8 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// Deletes the published ports of `network`'s attachments that are not valid. iptables knows only their containers.
+    /// Deletes the published ports of `network`'s attachments that are not in `valid`. The iptables rules name no
+    /// interface, so they are kept if their container is in `containers`.
     pub(super) fn remove_invalid_ports(
         &mut self,
         network: &str,

@@ -21,25 +21,25 @@ pub struct DefaultDropChain {
     pub name: String,
     /// The family of the packets.
     pub family: Family,
-    /// It is `FORWARD` of iptables, and ufw is active.
+    /// Whether the chain is `FORWARD` of iptables, and ufw is active.
     pub has_ufw: bool,
-    /// The subnets whose published ports cnm accepts there, unless an explicit rule refuses a packet.
+    /// The subnets whose published ports cnm opens in this chain. Explicit rules can still block a packet.
     pub opened_subnets: Vec<IpNet>,
 }
 
 /// A chain that gets no accept rules from cnm, because its table is forbidden or looks like a kill switch.
 #[derive(Debug)]
 pub struct UntouchedChain {
-    /// Family and name of its table, e.g. `inet filter`.
+    /// The family and name of the chain's table, e.g. `inet filter`.
     pub table: String,
-    /// Its name.
+    /// The name of the chain.
     pub chain: String,
-    /// It has no rule that could accept a new connection.
+    /// Whether the chain has no rule that could accept a new connection.
     pub refuses_all: bool,
 }
 
 impl HostFirewall {
-    /// Lists the chains that drop by default. Omits firewalld's, and each [`UntouchedChain`] of nftables.
+    /// Lists the forward chains that drop by default, except firewalld's chains and each [`UntouchedChain`].
     pub fn default_drop_chains(&mut self) -> Result<Vec<DefaultDropChain>, KernelError> {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
         for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {
@@ -59,14 +59,15 @@ impl HostFirewall {
         Ok(chains)
     }
 
-    /// Finds a chain of another program that drops forwarded packets, in a table that never names the interface or the
-    /// subnet. If it does, the administrator has written rules for the network. Omits each [`UntouchedChain`].
+    /// Finds another program's chain that drops a network's forwarded packets by default. Skips each
+    /// [`UntouchedChain`], and tables that mention the interface or the subnet, since these have rules for the network.
     pub fn find_refusing_chain(&mut self, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
         let in_nftables = self.nft()?.map_or(Ok(None), |nft| find_in_nftables(nft, device, subnet))?;
         if in_nftables.is_some() { Ok(in_nftables) } else { find_in_legacy(device, subnet) }
     }
 
-    /// The untouched chains that drop forwarded packets, and whose own rules name neither the interface nor the subnet.
+    /// Returns the untouched chains that drop forwarded packets, and whose own rules name neither the interface nor the
+    /// subnet.
     pub fn untouched_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<UntouchedChain>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let names = names_in_rules(device, subnet);
@@ -113,7 +114,7 @@ fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option
     Ok(None)
 }
 
-/// The chains that refuse the packets of a subnet unless a rule accepts them, each with its default.
+/// Returns the chains that refuse the packets of a subnet unless a rule accepts them, each with its default.
 fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, ChainDefault)>, KernelError> {
     let mut found = Vec::new();
     for chain in ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr()))) {
@@ -125,10 +126,10 @@ fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, Ch
     Ok(found)
 }
 
-/// An interface and a subnet as the kernel lists them in rules and sets.
+/// Returns the byte sequences that stand for an interface and a subnet in a netlink dump of rules and sets.
 fn names_in_rules(device: &str, subnet: IpNet) -> Vec<Vec<u8>> {
     let network = octets(subnet.network());
-    // Rules compare only the bytes of the prefix, if it ends with a byte.
+    // If the prefix length is a multiple of 8, a rule contains only the bytes of the prefix.
     let prefix = &network[..usize::from(subnet.prefix_len()).div_ceil(8)];
     let value = |bytes: &[u8]| {
         let length = u16::try_from(bytes.len() + 4).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Lists the users of all rules, and deletes the rules of those that do not exist.
+//! Lists the owners of all firewall rules, and deletes stale rules: their owner is gone, or has another configuration.
 
 use std::collections::HashSet;
 
@@ -22,7 +22,7 @@ use crate::wire::Nft;
 const NAT: &str = "nat";
 
 impl HostFirewall {
-    /// See [`Firewall::users`].
+    /// Lists the networks, endpoints, containers and subnets that have rules. Implements [`Firewall::rule_owners`].
     pub(super) fn list_users(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         let mut users = Vec::new();
         let mut comments = Vec::new();
@@ -50,7 +50,7 @@ impl HostFirewall {
         Ok(users)
     }
 
-    /// See [`Firewall::remove_rule_owners`].
+    /// Deletes all rules of the given owners. Implements [`Firewall::remove_rule_owners`].
     pub(super) fn delete_users(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut errors = Errors::default();
@@ -73,7 +73,7 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// One sentence for each chain that contradicts the intents.
+    /// Returns a message for each chain that contradicts the intents.
     pub(super) fn find_contradictions(
         &mut self,
         owner: &Owner,
@@ -85,7 +85,7 @@ impl HostFirewall {
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
-    /// Deletes the chains that contradict the intents. Returns whether there were some.
+    /// Deletes the chains that stem from an earlier configuration of the network. Returns whether any existed.
     pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
         let all = nft.elements(&[&USERS])?;
@@ -100,7 +100,8 @@ impl HostFirewall {
             }
         }
 
-        // A file of iptables has no mark, and may open the ports that are to stay closed.
+        // Rules from `iptables-restore` cannot be recognised as loaded, and may open ports that must stay closed. So
+        // assume that rules were loaded whenever `acceptPublishedPorts` is false.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_met_loaded_rules |= all.iter().any(users::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -119,8 +120,8 @@ impl HostFirewall {
     }
 }
 
-/// The subnets with accept rules in the chains of other programs, but without their record in our table. `comments` are
-/// those of the rules in iptables.
+/// Returns the subnets that have accept rules in other programs' chains, but no record in `inet cnm`. The caller passes
+/// the comments of the iptables rules in `comments`.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
@@ -146,7 +147,8 @@ fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), Ker
     })
 }
 
-/// `overlay-agent` deletes the ingress ports of a removed overlay, but it may not run any more.
+/// Deletes all ingress ports if the host has no overlay with ingress. Normally `overlay-agent` deletes them, but it may
+/// have stopped.
 fn delete_ingress_ports_without_overlay(nft: &mut Nft) -> Result<(), KernelError> {
     if ingress::has_overlay(nft)? {
         return Ok(());

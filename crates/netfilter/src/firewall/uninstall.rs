@@ -1,4 +1,4 @@
-//! Deletes the tables and chains that stay after the last container.
+//! Deletes the tables and chains that remain after the last container is gone, when cnm is uninstalled.
 
 use model::KernelError;
 
@@ -9,11 +9,8 @@ use crate::nftables::forward_filter::ADMIN;
 use crate::wire::{Question, Step};
 
 impl HostFirewall {
-    /// Deletes the tables of cnm, and the unused chains of the plugin `firewall` in iptables. No container may be
+    /// Deletes cnm's tables, and the unused chains of the plugin `firewall` in iptables. No container may be
     /// connected. Returns `false` if `table inet cnm` is kept, because it has rules of the administrator.
-    ///
-    /// # Errors
-    /// When the kernel or iptables refuses a change.
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
         let Some(nft) = self.nft()? else { return Ok(true) };

@@ -1,4 +1,4 @@
-//! Moves the accept rules of versions before 0.3.0 behind the explicit rules of other programs.
+//! Moves the accept rules of versions before 0.3.0 to their place after other programs' explicit rules.
 //!
 //! The rules of a subnet are replaced in one transaction, so no packet that is allowed gets lost.
 
@@ -12,7 +12,7 @@ use crate::nftables::forwarding::existing_accepts;
 use crate::nftables::other_tables;
 use crate::wire::Nft;
 
-/// The subnets or addresses in one transaction, which must fit into the socket's buffer.
+/// The number of subnets or addresses per transaction. A transaction must fit into the socket's buffer.
 const SUBNETS: usize = 32;
 
 /// Upgrades the accept rules of all networks, in iptables and in other tables.

@@ -1,8 +1,8 @@
-//! The subnets of networks in the zones of firewalld, which drops what belongs to none of them.
+//! Keeps the subnets of networks in a firewalld zone. Otherwise firewalld would drop their forwarded packets.
 //!
-//! A call of firewalld takes longer than the rest of an ADD, so it is called once for each subnet, and again after
-//! firewalld was reloaded. It can take many seconds, so it is never called under the host lock. Each member of a zone
-//! has a lock of its own instead.
+//! A call to firewalld takes longer than the rest of an ADD, so cnm calls it once per subnet, and again after a reload
+//! of firewalld. A call can take many seconds, so it never runs under the host lock. Each zone member has its own lock
+//! instead.
 
 use std::collections::BTreeSet;
 
@@ -19,20 +19,21 @@ use crate::nftables::other_tables::ASK_FIREWALLD;
 use crate::wire::cache::Cache;
 use crate::wire::{Answer, Element, Nft, Question, Step};
 
-/// The zone, unless a configuration names another one.
+/// The default firewalld zone for the subnets of containers.
 const ZONE: &str = "trusted";
-/// The comment of an element of [`ZONED`] is this and the zone. Those of 22bfaad have none.
+/// The prefix of the comment `zone <name>` on an element of [`ZONED`]. Elements from 0.1.0 have no comment.
 const ZONE_COMMENT: &str = "zone ";
-/// The comment of an element whose member must still be removed from its zone is this, the hash of the
-/// network that removes it, the member and the zone.
+/// The prefix of the comment `leaving <network hash> <member> <zone>`. It marks an element whose member the network has
+/// yet to remove from the zone.
 const LEAVING_COMMENT: &str = "leaving ";
-/// The bit that such an element has in the handle of its key, so that ADD does not find it.
+/// A bit that is set in the table handle in a leaving element's key, so that ADD's look-up misses the element.
 const LEAVING_HANDLE: u32 = 1 << 31;
 
-/// What firewalld has said about subnets. Each change of its zones is a change of its table.
+/// Caches which members firewalld has reported as missing. A change of a zone also changes firewalld's table, and so
+/// invalidates the cache.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
 
-/// The zone for the subnets in some intents, and whether the configuration demands firewalld.
+/// Returns the configured zone, and whether the configuration explicitly selects the firewalld backend.
 fn zone(intents: &[Intent]) -> (&str, bool) {
     let mut zones = intents.iter().filter_map(|intent| match intent {
         Intent::Forward(forwarding) => {
@@ -43,10 +44,10 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
     zones.next_back().unwrap_or((ZONE, false))
 }
 
-/// The subnets of some accept rules, and the bridges of overlays with `ingress`.
+/// Returns the zone members for accept rules: their subnets, and the bridges of overlays with `ingress`.
 ///
-/// Packets through another host have the client's address. With `bridge-nf-call-iptables`, firewalld sees them on
-/// their way through the bridge, and finds their zone only by the interface.
+/// Ingress packets from another host keep the client's source address. With `bridge-nf-call-iptables`, firewalld sees
+/// them crossing the bridge, and can assign them to the zone only by the interface.
 fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
@@ -86,7 +87,7 @@ impl HostFirewall {
         });
     }
 
-    /// Adds the subnets of the last installation to their zone, if firewalld has not got them yet.
+    /// Adds the members that the last `install` has planned to their zone, unless they were added before.
     pub(super) fn add_planned_members(&mut self) -> Result<(), KernelError> {
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
@@ -102,7 +103,7 @@ impl HostFirewall {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
-                // The previous holder of the lock may have added it.
+                // Look again: the previous holder of the lock may have added the member.
                 if has_left_zone || !is_added(&nft.ask(&[Question::Element(element)])?.answers[0]) {
                     add_member(nft, &network, member, element)?;
                 }
@@ -111,7 +112,7 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// One sentence for each subnet that is not in the zone.
+    /// Returns a message for each subnet that is not in the zone.
     pub(super) fn compare_zone(
         &mut self,
         intents: &[Intent],
@@ -125,7 +126,8 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
 
-        // 22bfaad does not add the bridge, and its containers work as long as that is not needed.
+        // COMPAT(0.1.0): that release did not add the bridge to the zone. Report a missing bridge only if firewalld
+        // sees bridged packets.
         let mut members = members(accepts);
         members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
 
@@ -140,15 +142,16 @@ impl HostFirewall {
     }
 }
 
-/// Whether the element of a member says that firewalld has it. One from a file does not: after a reboot, firewalld's
-/// table can have the same handle.
+/// Whether the reply is an element of [`ZONED`] that proves that its member is in the zone. An element from a saved
+/// ruleset proves nothing: after a reboot, firewalld's new table can have the same handle.
 fn is_added(answer: &Answer) -> bool {
     matches!(answer, Answer::Element(element) if element.has_writer_mark)
 }
 
-/// Adds a member to the zone that its element names, and the element to [`ZONED`]. The caller has the member's lock.
+/// Adds a member to the zone in the element's comment, and records the element in [`ZONED`]. The caller must hold the
+/// member's lock.
 fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
-    // A killed DEL may have left it in another zone, and firewalld would keep it there.
+    // A killed DEL may have left the member in another zone, and firewalld does not move members between zones.
     let zone = zone_of(element);
     for other in leaving_zones(&elements_of(nft, member)?).into_iter().filter(|other| *other != zone) {
         firewalld::remove(other, member)?;
@@ -159,7 +162,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut elements = elements_of(nft, member)?;
-        // During a REPAIR, a DEL can delete the accept rules while firewalld works.
+        // During a REPAIR, a concurrent DEL may have deleted the accept rules while firewalld was busy.
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
@@ -175,8 +178,8 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     if is_needed { Ok(()) } else { remove_member(nft, member) }
 }
 
-/// Removes addresses from a zone of firewalld that the reference plugin may have added, but not those that another
-/// attachment has.
+/// Removes the single addresses that the reference plugin may have added to a zone. Keeps an address if cnm has added
+/// it for another attachment.
 pub(super) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
     for address in addresses {
         let _lock = lock_zone_member(&address.name())?;
@@ -192,19 +195,20 @@ fn is_of(element: &Element, member: &Member) -> bool {
     element.key[4..] == zoned_element(0, member).key[4..]
 }
 
-/// The elements of [`ZONED`] for a member.
+/// Returns the elements of [`ZONED`] for a member.
 fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelError> {
     let mut elements = nft.elements(&[&ZONED])?;
     elements.retain(|element| is_of(element, member));
     Ok(elements)
 }
 
-/// The zone to which the member of an element was added. Empty if that is unknown.
+/// Returns the zone to which the member of an element was added. Empty if that is unknown.
 fn zone_of(element: &Element) -> &str {
     element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()
 }
 
-/// The element that replaces `element` until DEL or GC of the network has removed its member from the zone.
+/// Returns the element that replaces `element` to mark its member as leaving, until DEL or GC has removed the member
+/// from the zone.
 fn leaving_element(element: &Element, network: &str, member: &Member) -> Element {
     let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
     let network = OwnerTag::network_hash(network);
@@ -213,7 +217,7 @@ fn leaving_element(element: &Element, network: &str, member: &Member) -> Element
     Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
 }
 
-/// The comment of a [`leaving_element`].
+/// The parsed comment of a [`leaving_element`]: which network must remove which member from which zone.
 struct Leaving<'a> {
     network_hash: &'a str,
     member: Member,
@@ -229,13 +233,13 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// The zones that some elements are leaving.
+/// Returns the zones from which the members of these elements have yet to be removed.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(Leaving::parse).map(|leaving| leaving.zone).collect()
 }
 
-/// The steps that mark the members of deleted accept rules as leaving. They are a part of the transaction that deletes
-/// the rules, so [`remove_leaving`] finds the members also after SIGKILL.
+/// Returns the steps that mark the zone members of deleted accept rules as leaving. The steps belong in the transaction
+/// that deletes the rules, so that [`remove_leaving`] finds the members even after SIGKILL.
 pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let mut leaving = BTreeSet::from_iter(members(accepts));
@@ -262,7 +266,8 @@ pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
     Ok(steps)
 }
 
-/// Removes the members that a network has marked as leaving from their zones. Other networks do not wait for that.
+/// Removes the members that `network` has marked as leaving from their zones. Skips other networks' members, so that a
+/// slow firewalld delays only this network.
 pub(super) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let hash = OwnerTag::network_hash(network);
@@ -275,10 +280,11 @@ pub(super) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
     errors.into_result()
 }
 
-/// Removes a member from the zones that it is leaving, and deletes those elements. The caller has the member's lock.
+/// Removes a member from the zones that it is marked as leaving, and deletes the marks. The caller must hold the
+/// member's lock.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // An older version, or rules from a file, can add a member again and keep the element that says it is leaving.
+    // An older version or a saved ruleset can add a member again without deleting its leaving element.
     let is_added = elements.iter().any(|element| Leaving::parse(element).is_none());
     let is_needed = is_added && members(&existing_accepts(nft)?).contains(member);
 

@@ -1,7 +1,7 @@
 //! The accept rules of subnets ([`ForwardAccept`]) in both variants of iptables.
 //!
 //! Packets from a subnet and their responses are accepted at the beginning of `FORWARD`, as by the reference plugin.
-//! `inbound` has the rules for new connections to it.
+//! The rules for new connections to the subnet are in `iptables_inbound`.
 
 use model::{Family, KernelError};
 
@@ -17,16 +17,16 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::nftables::forwarding::{setting_questions, with_answered_settings, with_settings};
 use crate::wire::{Answer, Nft, Question, Step};
 
-/// The two rules of a subnet's chain, and the one that jumps to it.
+/// The kernel's use count of a complete subnet chain: its two rules, and the jump to it.
 const USES: usize = 3;
 
-/// The accept rules of each family that has some.
+/// Groups accept rules by address family, and omits a family without rules.
 fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
     let of_family = |family| (family, accepts.iter().filter(|accept| accept.family() == family).collect::<Vec<_>>());
     Family::BOTH.map(of_family).into_iter().filter(|(_, some)| !some.is_empty())
 }
 
-/// The rules of a subnet's chain, and the one that jumps to it.
+/// Returns the two rules of a subnet's chain, and the jump from `CNI-FORWARD` to that chain.
 fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
     let ForwardAccept { device, subnet, chain, .. } = accept;
     let device = device.as_ref().map(|device| format!(" -i {}", quote(device))).unwrap_or_default();
@@ -38,13 +38,13 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
     ]
 }
 
-/// The rules of a subnet's chain that accept new connections to it. Versions before 0.3.0 have created them.
+/// Lists the rules by which versions before 0.3.0 accept new connections in a subnet's `CNM-…` chain.
 fn outdated_rules(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<ListedRule>, KernelError> {
     let outdated = [None, Some(Match::Redirected)].map(|state| accept_rule(accept, state));
     tables.rules(FILTER, &accept.chain, &|rule| outdated.contains(rule))
 }
 
-/// The questions whose answers [`compare`] needs.
+/// Returns the questions whose answers [`compare`] needs.
 pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
     let questions = by_family(accepts).flat_map(|(family, some)| {
         let chains = std::iter::once(FORWARD).chain(some.into_iter().map(|accept| accept.chain.as_str()));
@@ -55,10 +55,10 @@ pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
     setting_questions(accepts).into_iter().chain([ufw, ufw6]).chain(questions).collect()
 }
 
-/// One sentence for each object that the nf_tables variant lacks.
+/// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
 ///
-/// A host without iptables and its table `filter` needs nothing: without iptables, nft(8) could not load what it lists
-/// of these rules.
+/// A host that has neither iptables nor its chain `FORWARD` needs no rules. They would even do harm: without iptables,
+/// nft(8) cannot load a saved ruleset that contains them.
 pub(crate) fn compare(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -86,7 +86,8 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// One sentence for each object that the legacy variant lacks, if it may drop forwarded packets.
+/// Returns a message for each accept rule or chain that is missing or wrong in `iptables-legacy`, if its chain
+/// `FORWARD` may drop packets.
 pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for (family, some) in by_family(&with_settings(nft, accepts)?) {
@@ -104,7 +105,7 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
     Ok(differences)
 }
 
-/// `uses` has [`Tables::count_uses`] for the chain of each subnet.
+/// Compares the accept rules of one variant and family. `uses` has [`Tables::count_uses`] for each subnet's chain.
 fn find_differences(
     tables: &mut Tables<'_>,
     forward: &Forward,
@@ -134,8 +135,9 @@ fn find_differences(
     Ok(differences)
 }
 
-/// The steps that create missing rules in the nf_tables variant. `answers` are those to the [`questions`]. Programs
-/// that drop packets may add their rules later, so those at the beginning of `FORWARD` exist in any case.
+/// Returns the steps that create the missing accept rules in `iptables-nft`. The caller passes the kernel's replies to
+/// [`questions`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
+/// firewall may start later.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -149,7 +151,7 @@ pub(crate) fn create(
     plan(nft, &accepts, &|tables, some| create_missing(tables, some, admin))
 }
 
-/// The steps in the nf_tables variant for the changes of both families.
+/// Calls `changes` for each family, and translates its result to the steps of an nf_tables transaction.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for (family, some) in by_family(accepts) {
@@ -204,7 +206,7 @@ fn create_missing(
     correct(tables, accepts, if needs_cni_forward { entry_rules(admin).into() } else { Vec::new() })
 }
 
-/// Plans the changes after which the subnets have their rules, and the `entry` rules exist.
+/// Plans the changes that create or correct the subnets' accept rules, and create the missing `entry` rules.
 fn correct(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
@@ -221,7 +223,7 @@ fn correct(
     Ok(changes)
 }
 
-/// Plans to replace the [outdated rules](outdated_rules) of those subnets that have some.
+/// Plans to replace the [outdated rules](outdated_rules) in the chains of these subnets.
 pub(crate) fn upgrade(
     tables: &mut Tables<'_>,
     family: Family,
@@ -234,7 +236,7 @@ pub(crate) fn upgrade(
     if outdated.is_empty() { Ok(Vec::new()) } else { correct(tables, &outdated, Vec::new()) }
 }
 
-/// The comments of the rules that jump to the chains of subnets.
+/// Returns the comments of the rules that jump to the chains of subnets.
 pub(crate) fn list_comments(tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
     let mut comments = Vec::new();
     for chain in [CNI_FORWARD, INBOUND] {

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use crate::iptables::rule::Rule;
 
-/// A rule that exists.
+/// A rule that was read from the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListedRule {
     pub(crate) chain: String,
-    /// Its number in nf_tables; 0 if it was not read by netlink.
+    /// The rule's handle in nf_tables, or 0 if the rule was read from `iptables-save`.
     pub(crate) handle: u64,
     pub(crate) rule: Rule,
 }
 
-/// A change of the rules: table, chain, and what to do there.
+/// A change of the iptables rules. The first field is the table, and a `String` is the chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     /// Creates a chain, which must not exist.
@@ -26,7 +26,7 @@ pub(crate) enum Change {
     Append(&'static str, String, Rule),
     /// Adds a rule at the beginning of a chain.
     Insert(&'static str, String, Rule),
-    /// Adds a rule after `previous`, which has the `number` in its chain, counted from 1.
+    /// Adds a rule after `previous`. `number` is the position of `previous` in its chain, counted from 1.
     InsertAfter { table: &'static str, previous: ListedRule, number: usize, rule: Rule },
     /// Deletes a rule.
     Delete(&'static str, ListedRule),
@@ -41,14 +41,14 @@ impl Change {
         }
     }
 
-    /// Moves the deletions of rules and chains to the end. The numbers of new rules are those before any deletion.
+    /// Moves the deletions of rules and chains to the end, because they would shift the positions of new rules.
     pub(crate) fn delete_last(changes: &mut Vec<Self>) {
         let deletions: Vec<Self> =
             changes.extract_if(.., |change| matches!(change, Self::Delete(..) | Self::DeleteChain(..))).collect();
         changes.extend(deletions);
     }
 
-    /// The lines for `iptables-restore`.
+    /// Returns the lines for `iptables-restore`.
     fn text(&self) -> String {
         match self {
             Self::CreateChain(_, chain) => format!("-N {chain}\n"),
@@ -61,8 +61,8 @@ impl Change {
         }
     }
 
-    /// The script for `iptables-restore`. It changes one table after the other, and `raw` before `nat`, because our
-    /// rules in `raw` drop packets that must not be redirected.
+    /// Returns the script for `iptables-restore`. Each table is committed separately. `raw` comes before `nat`, because
+    /// cnm's rules in `raw` drop packets that must not be redirected.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
         let lines = |table| changes.iter().filter(move |one| one.table() == table).map(Self::text).collect::<String>();

@@ -1,7 +1,7 @@
-//! The rules of the firewall plugin, as its reference plugin writes them.
+//! The iptables backend of the plugin `firewall`, with the same rules as the reference plugin.
 //!
-//! They do not say to which attachment they belong. So we add a chain that no packet passes, `CNM-FORWARD`. It has a
-//! rule for each address, with the owner as comment. DEL and GC find the other rules with it.
+//! These rules do not name their attachment. So cnm adds the chain `CNM-FORWARD`, which no packet passes. It has one
+//! rule per address with the owner as its comment, by which DEL and GC find the other rules.
 
 use std::collections::HashSet;
 
@@ -26,18 +26,18 @@ const OWNERS: &str = "CNM-FORWARD";
 const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
-/// The rules that lead to `CNI-FORWARD`, and from there to the administrator's chain.
+/// Returns the rules that lead to `CNI-FORWARD`, and from there to the administrator's chain.
 pub(super) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
     let jump = RequiredRule::first(FILTER, FORWARD, &format!("{} -j {CNI_FORWARD}", comment(CNI_FORWARD_COMMENT)));
     [
         RequiredRule::first(FILTER, CNI_FORWARD, &format!("{} -j {admin}", comment(ADMIN_COMMENT))),
-        // kube-proxy refuses connections to services without pods, and kube-router those that a policy forbids. The end
-        // of the chain would not do: its last rule may refuse all packets.
+        // Jump after the chains of kube-proxy and kube-router, so that they can still reject services without pods and
+        // enforce network policies. Do not append the jump: the last rule of `FORWARD` may drop all packets.
         RequiredRule { place: Place::AfterJumpsTo("KUBE-"), ..jump },
     ]
 }
 
-/// The rules of the reference plugin that accept packets of an address.
+/// Returns the rules of the reference plugin that accept packets of an address.
 fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     [
         RequiredRule::last(
@@ -54,12 +54,12 @@ fn published(address: IpNet) -> ForwardAccept {
     ForwardAccept::new(&address.to_string(), None, address, InboundConnections::Redirected)
 }
 
-/// The rule of `CNI-FORWARD` that versions before 0.3.0 have in place of [`published`].
+/// Returns the rule in `CNI-FORWARD` by which versions before 0.3.0 open the published ports of an address.
 fn outdated_rule(address: IpNet) -> Rule {
     inbound::accept_rule(&published(address), Some(Match::Redirected))
 }
 
-/// The [outdated rules](outdated_rule) of all addresses.
+/// Returns the [outdated rules](outdated_rule) of all addresses.
 fn outdated_rules(tables: &mut Tables<'_>) -> Result<Vec<(IpNet, ListedRule)>, KernelError> {
     let address =
         |rule: &Rule| Some(rule.destination.as_ref()?.value).filter(|address| *rule == outdated_rule(*address));
@@ -84,7 +84,7 @@ pub(crate) fn upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Chang
     Ok(changes)
 }
 
-/// The addresses that have an owner, each with the [comment](Owner::comment) of that.
+/// Returns the addresses in `CNM-FORWARD`, each with its owner's [comment](Owner::comment).
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
     let records = tables.rules(FILTER, OWNERS, &|_| true)?;
     Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
@@ -97,7 +97,7 @@ enum OutdatedRules {
     Skip,
 }
 
-/// An attachment in one family.
+/// The IPv4 or the IPv6 part of an attachment's forwarding intent.
 #[derive(Debug, Clone, Copy)]
 struct Attachment<'a> {
     forwarding: &'a Forwarding,
@@ -110,7 +110,7 @@ impl Attachment<'_> {
         addresses.filter(|address| Family::of(*address) == self.family).map(IpNet::from)
     }
 
-    /// The bridge, if it has an ingress policy.
+    /// Returns the bridge, if it has an ingress policy.
     fn bridge(&self) -> Option<&str> {
         if self.forwarding.ingress == Ingress::Open {
             return None;
@@ -118,7 +118,7 @@ impl Attachment<'_> {
         self.forwarding.device.as_deref()
     }
 
-    /// The rules of the reference plugin, in the order in which it adds them.
+    /// Returns the rules of the reference plugin, in the order in which it adds them.
     fn reference_rules(&self) -> Vec<RequiredRule> {
         let mut rules = Vec::from(entry_rules(&self.forwarding.admin_chain));
         rules.extend(self.addresses().flat_map(accept_rules));
@@ -140,7 +140,7 @@ impl Attachment<'_> {
         rules
     }
 
-    /// Compares the rules for new connections. Those of earlier versions are searched only if it `may_be_outdated`.
+    /// Compares the rules that accept connections to the attachment's published ports, and plans their correction.
     fn correct_inbound(&self, tables: &mut Tables<'_>, outdated: OutdatedRules) -> Result<Correction, KernelError> {
         // The caller reports invalid settings, after the ingress policy is restored.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
@@ -166,7 +166,7 @@ impl Attachment<'_> {
         Ok(correction)
     }
 
-    /// One sentence for each rule that is missing or different.
+    /// Returns a message for each rule that is missing or different.
     fn compare(&self, tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
         let mut differences =
             Vec::from_iter(tables.missing(self.reference_rules())?.iter().map(RequiredRule::to_string));
@@ -196,7 +196,8 @@ impl Attachment<'_> {
         Ok(changes)
     }
 
-    /// Whether the reference plugin has created all its rules for the attachment. Ours have a rule in [`OWNERS`].
+    /// Whether the attachment has a complete set of rules from the reference plugin. An attachment with a rule in
+    /// [`OWNERS`] was created by cnm instead.
     fn is_by_reference(&self, tables: &mut Tables<'_>) -> Result<bool, KernelError> {
         let is_ours = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
         Ok(tables.rules(FILTER, OWNERS, &is_ours)?.is_empty() && tables.missing(self.reference_rules())?.is_empty())
@@ -207,7 +208,7 @@ fn source(rule: &Rule) -> Option<IpNet> {
     rule.source.as_ref().map(|source| source.value)
 }
 
-/// Plans to delete the rules of the owners that `to_remove` selects, and those of the reference plugin for the `known`
+/// Plans to delete the rules of the owners that `to_remove` selects, and the reference plugin's rules for the `known`
 /// attachments.
 fn delete(
     tables: &mut Tables<'_>,
@@ -235,7 +236,8 @@ fn delete(
         .into_iter()
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
 
-    // Attachments of the reference plugin are not in OWNERS. They may need the policy of any bridge.
+    // The reference plugin's attachments are not in OWNERS, so their bridge is unknown. Keep all ingress policies while
+    // such an attachment exists.
     let has_unknown = others.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
@@ -255,8 +257,8 @@ fn delete(
     Ok(changes)
 }
 
-/// The rules for the ingress policies of bridges that were needed by the `known` attachments or the `removed` owners,
-/// and by none of those that are `kept`.
+/// Returns the ingress policy rules that become unused: their bridge belongs to a `known` attachment or a `removed`
+/// owner, and to no `kept` owner.
 fn unused_policies(
     tables: &mut Tables<'_>,
     known: &[Attachment<'_>],
@@ -278,7 +280,7 @@ fn unused_policies(
     Ok(rules)
 }
 
-/// The attachment in each family in which it has addresses.
+/// Splits a forwarding intent by address family, and omits a family without addresses.
 fn families(forwarding: &Forwarding) -> impl Iterator<Item = Attachment<'_>> {
     let families = Family::BOTH.into_iter().map(|family| Attachment { forwarding, family });
     families.filter(|attachment| attachment.addresses().next().is_some())
@@ -329,8 +331,8 @@ pub(crate) const QUESTIONS: [Question<'static>; 4] = [
     Question::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
-/// The programs that may list rules of an attachment. Rules of the reference plugin have no owner, so they are searched
-/// only for the `known` addresses.
+/// Returns the variants of iptables that may hold forwarding rules. The reference plugin's rules name no owner, so they
+/// are searched only in families with a `known` address.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
     answers: &[Answer],
@@ -350,7 +352,7 @@ pub(crate) fn find(
     Ok(with_rules(in_nft, FILTER))
 }
 
-/// Deletes the rules of the owners that `to_remove` selects, and those of the reference plugin for the `known`
+/// Deletes the rules of the owners that `to_remove` selects, and the reference plugin's rules for the `known`
 /// attachments.
 pub(crate) fn remove(
     nft: Option<&mut Nft>,

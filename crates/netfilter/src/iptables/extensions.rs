@@ -11,13 +11,13 @@ use crate::wire::octets;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Extension {
     pub(crate) name: &'static str,
-    /// The version of the structure. iptables has used the same ones for at least ten years.
+    /// The revision of the structure. iptables has used the same revisions for at least ten years.
     pub(crate) revision: u8,
     pub(crate) data: Vec<u8>,
 }
 
 impl Extension {
-    /// A structure of `length` bytes that has `values` at their offsets, and zeros elsewhere.
+    /// Returns a structure of `length` bytes that has `values` at their offsets, and zeros elsewhere.
     fn new(name: &'static str, revision: u8, length: usize, values: &[(usize, &[u8])]) -> Self {
         let mut data = vec![0; length];
         for (offset, value) in values {
@@ -26,7 +26,7 @@ impl Extension {
         Self { name, revision, data }
     }
 
-    /// Whether the kernel returned the same structure. It may omit the padding at the end.
+    /// Whether a match or target from the kernel equals this extension. The kernel may omit the padding at the end.
     fn is(&self, name: &[u8], revision: u32, data: &[u8]) -> bool {
         let length = self.data.len().min(data.len());
         self.name.as_bytes() == name
@@ -51,7 +51,7 @@ fn address_at(data: &[u8], offset: usize, family: Family) -> Option<IpAddr> {
     })
 }
 
-/// The destination port of TCP (6), UDP (17) or SCTP (132).
+/// Returns the match for a destination port of TCP, UDP or SCTP, or `None` for another protocol.
 fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     let port = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
     let any = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
@@ -60,7 +60,7 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
         Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &any), (4, &port)]),
         Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &any), (4, &port)]),
         Protocol::Sctp => {
-            // `XT_SCTP_DEST_PORTS`, and no chunk type, four times.
+            // `struct xt_sctp_info` with the flag `XT_SCTP_DEST_PORTS`, and its four chunk type slots unused.
             let flags = 2u32.to_ne_bytes();
             let none = [0xff];
             let values: [(usize, &[u8]); 6] =
@@ -70,7 +70,7 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     })
 }
 
-/// `XT_CONNTRACK_STATE` with some states.
+/// Returns a `conntrack` match (`XT_CONNTRACK_STATE`) for the bit mask `states`.
 fn connection_state(states: u16) -> Extension {
     Extension::new("conntrack", 3, 168, &[(146, &1u16.to_ne_bytes()), (150, &states.to_ne_bytes())])
 }
@@ -81,7 +81,7 @@ const ESTABLISHED: u16 = 1 << 1 | 1 << 2;
 const DNAT: u16 = 1 << 7;
 
 impl Match {
-    /// The structure for a rule of this protocol; `None` for [`Match::Other`].
+    /// Encodes the match for a rule with this transport protocol. Returns `None` for [`Match::Other`].
     pub(super) fn to_kernel(&self, protocol: Option<u8>) -> Option<Extension> {
         Some(match self {
             Self::Comment(text) => {
@@ -109,7 +109,7 @@ impl Match {
         })
     }
 
-    /// Parses a structure. It is [`Match::Other`] if [`Match::to_kernel`] would not return the same.
+    /// Decodes a match. Returns [`Match::Other`] unless [`Match::to_kernel`] would produce the same bytes.
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], protocol: Option<u8>) -> Self {
         let parse = || {
             Some(match name {
@@ -141,10 +141,10 @@ impl Match {
 }
 
 impl Target {
-    /// The structure of a target. `None` for [`Target::Other`], and for verdicts, which nf_tables has itself.
+    /// Encodes the target. Returns `None` for [`Target::Other`], and for verdicts, which are native to nf_tables.
     pub(super) fn to_kernel(&self, family: Family) -> Option<Extension> {
         Some(match self {
-            // A range of addresses without flags. For IPv4, the number of ranges is before it.
+            // An empty NAT range. The IPv4 structure begins with the number of ranges.
             Self::Masquerade if family.is_v6() => Extension::new("MASQUERADE", 0, 40, &[]),
             Self::Masquerade => Extension::new("MASQUERADE", 0, 24, &[(0, &1u32.to_ne_bytes())]),
             // `NF_NAT_RANGE_MAP_IPS`, the first and last address.
@@ -174,7 +174,7 @@ impl Target {
         })
     }
 
-    /// Parses a structure. It is [`Target::Other`] if [`Target::to_kernel`] would not return the same.
+    /// Decodes a target. Returns [`Target::Other`] unless [`Target::to_kernel`] would produce the same bytes.
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], family: Family) -> Self {
         let parse = || {
             Some(match name {

@@ -6,10 +6,9 @@
 //! -A CNI-DN-6fa0… -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.1.2.3:80
 //! ```
 //!
-//! In addition to the reference plugin, we drop packets with loopback addresses from other hosts, and leave those to
-//! other addresses than 127.0.0.1 to programs of the host. And if a container has published a port on two networks,
-//! packets from each of them go to its address there, and those from outside to its address in the first network with a
-//! default route.
+//! cnm adds three things. It drops packets from other hosts that have a loopback address. It does not redirect loopback
+//! addresses other than 127.0.0.1. And if a container publishes a port on two networks, clients in each network reach
+//! its address in that network, while outside clients reach the first network with a default route.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -26,33 +25,33 @@ use crate::wire::Nft;
 
 const NAT: &str = "nat";
 const RAW: &str = "raw";
-/// Jumps to the chains of the containers.
+/// The chain that jumps to the chain of each container.
 const HOSTPORT_DNAT: &str = "CNI-HOSTPORT-DNAT";
-/// Marks packets that [`HOSTPORT_MASQ`] must masquerade.
+/// The chain that marks packets for masquerading by [`HOSTPORT_MASQ`].
 const HOSTPORT_SETMARK: &str = "CNI-HOSTPORT-SETMARK";
 const HOSTPORT_MASQ: &str = "CNI-HOSTPORT-MASQ";
-/// Jumps to a second chain of each container. Only versions of the reference plugin before 0.7 create it.
+/// The chain that jumps to each container's SNAT chain. Only reference plugins before 0.7 create it.
 const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
 
-/// In the order in which the reference plugin writes them.
+/// The protocols, in the order in which the reference plugin writes their rules.
 const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 /// How many ports the match `multiport` accepts.
 const MULTIPORT: usize = 15;
 
-/// The comment of a rule in the chain of a container that has no default route by the network.
+/// The rule comment that marks a container's chain if this network gives the container no default route.
 const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
-/// The chain with the published ports of a container in one network.
+/// Returns the chain with the published ports of a container in one network.
 pub(crate) fn chain_of(owner: &Owner) -> String {
     format!("CNI-DN-{}", hash(owner))
 }
 
-/// The second chain of versions of the reference plugin before 0.7.
+/// Returns the name of a container's SNAT chain, which only reference plugins before 0.7 create.
 fn old_chain_of(owner: &Owner) -> String {
     format!("CNI-SN-{}", hash(owner))
 }
 
-/// The first 21 of the digits in the name of the chain for masquerading.
+/// Returns the hash in the names of a container's port chains: the first 21 digits of its masquerading chain's hash.
 fn hash(owner: &Owner) -> String {
     owner.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
 }
@@ -75,7 +74,7 @@ impl<'a> Planner<'a> {
         self.publication.ports.iter().filter(move |port| port.is_of(family))
     }
 
-    /// The rules that all containers share.
+    /// Returns the rules that all containers share.
     fn shared_rules(&self) -> Vec<RequiredRule> {
         let Publication { mark, masquerade, .. } = self.publication;
         let mut rules = Vec::new();
@@ -102,14 +101,14 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// The rules of the container's chain.
+    /// Returns the rules of the container's chain.
     fn own_rules(&self) -> Vec<RequiredRule> {
         let Publication { target, masquerade, mark, .. } = self.publication;
         let set_mark = match mark {
             SetMark::Bit(_) => HOSTPORT_SETMARK,
             SetMark::Chain(name) => name,
         };
-        // Packets from these sources get the host's address, so that the answers come back to the host.
+        // Packets from these sources are masqueraded, so that the responses return through the host.
         let sources = match masquerade {
             Hairpin::Off => vec![],
             Hairpin::SameNetwork if self.family.is_v6() => vec![format!("-s {} ", target.trunc())],
@@ -120,7 +119,7 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         let mut loopback = Some(self.loopback_rule());
         for port in self.ports() {
-            // The ports with a host address come first, and may have a loopback address.
+            // Put the loopback rule after the ports with a hostIP, which come first and may name a loopback address.
             if port.address().is_none() {
                 rules.extend(loopback.take());
             }
@@ -130,14 +129,15 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // Its comment marks the chain of a network without a default route.
+        // Without a default route, the loopback rule is always needed, because its comment records that fact.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }
         rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
     }
 
-    /// Leaves packets to other loopback addresses to programs of the host, for example to a resolver at 127.0.0.53.
+    /// Returns the rule that exempts loopback addresses other than 127.0.0.1, so that a host service like the resolver
+    /// at 127.0.0.53 stays reachable.
     fn loopback_rule(&self) -> String {
         let addresses =
             if self.family.is_v6() { "-d ::1/128" } else { "-m iprange --dst-range 127.0.0.2-127.255.255.255" };
@@ -146,8 +146,8 @@ impl<'a> Planner<'a> {
         format!("{} {addresses} -j RETURN", comment(reason))
     }
 
-    /// The rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the reference
-    /// plugin, they contain the ports of both families.
+    /// Returns the rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the
+    /// reference plugin, they contain the ports of both families.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
@@ -184,7 +184,7 @@ impl<'a> Planner<'a> {
         let others = self.other_networks(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
-        // The order of the jumps says which container has the port.
+        // If containers compete for a port, the first jump wins. So keep the existing jumps in their place.
         if others.is_taken && tables.missing(self.jumps())?.is_empty() {
             let rules = [tables.missing(self.shared_rules())?, self.own_rules()].concat();
             changes.push(Change::Flush(NAT, self.chain.clone()));
@@ -200,7 +200,7 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.own_rules());
-        // Packets from outside get to the first jump.
+        // Outside clients take the first jump, which should lead to a network with a default route.
         let first =
             has_default_route && !others.is_taken && !others.redirections.is_empty() && !others.have_default_route;
         let place = if first { Place::First } else { Place::Last };
@@ -230,8 +230,8 @@ impl<'a> Planner<'a> {
         Ok((changes, others.redirections))
     }
 
-    /// Finds what the container's other networks have for the same ports. Fails if another container has published one
-    /// of them, unless they may wait. Conditions may keep two containers apart, so then it does not fail.
+    /// Finds the rules that publish the same ports on the container's other networks. Fails if another container has
+    /// one of the ports, unless the publication may wait for it, or either side has conditions.
     fn other_networks(&self, tables: &mut Tables<'_>) -> Result<OtherNetworks, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
         for port in self.ports() {
@@ -246,7 +246,7 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // The chains of other containers and networks, with their comment, and whether all packets to a port get there.
+        // For each other chain with one of the ports: the comment of its jump, and whether a jump is unconditional.
         let mut chains: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
@@ -286,13 +286,13 @@ impl<'a> Planner<'a> {
         Ok(others)
     }
 
-    /// The rules that do not exist.
+    /// Returns the required rules that do not exist.
     fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
         let mut missing = tables.missing([self.shared_rules(), self.own_rules(), self.jumps()].concat())?;
         // The reference plugin does not create the rule for loopback addresses.
         missing.retain(|one| one.rule.target != Some(Target::Return));
         if !self.publication.conditions.is_empty() {
-            // iptables prints conditions in its own form, so rules that have the same ports are taken as equal.
+            // iptables normalises the conditions when it prints them, so compare jumps only by protocol and ports.
             let packets = |rule: &Rule| {
                 (rule.protocol, rule.matches.iter().find(|one| matches!(one, Match::DestinationPorts(_))).cloned())
             };
@@ -304,16 +304,16 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// What a container's other networks have for the same ports.
+/// The rules that publish the same host ports on a container's other networks.
 #[derive(Debug, Default)]
 struct OtherNetworks {
-    /// Where they redirect packets to.
+    /// The redirections of the ports to the container's other addresses.
     redirections: Vec<Redirection>,
-    /// The container has a default route by one of them.
+    /// Whether one of the other networks gives the container a default route.
     have_default_route: bool,
-    /// Another container has one of the ports, so that no jump may come before its own.
+    /// Whether another container has one of the ports. New jumps must then come after that container's jump.
     is_taken: bool,
-    /// The jumps for packets from their own interfaces.
+    /// The other networks' jumps that match on an input interface.
     from_devices: Vec<ListedRule>,
 }
 
@@ -324,7 +324,7 @@ fn is_unconditional(rule: &Rule) -> bool {
         && matches.iter().all(|one| matches!(one, Match::Comment(_) | Match::DestinationPorts(_)))
 }
 
-/// The redirection that a rule of a container's chain makes.
+/// Returns the redirection that a rule of a container's chain makes.
 fn redirection(rule: &Rule) -> Option<Redirection> {
     let Some(Target::Dnat(target)) = rule.target else { return None };
     let port =
@@ -337,14 +337,12 @@ fn redirection(rule: &Rule) -> Option<Redirection> {
     })
 }
 
-/// Whether a redirection is for the same address of the host as a port. A port without an address is published at all
-/// of them.
+/// Whether a redirection and a port overlap in their host address. No address means all addresses of the host.
 fn is_same_address(one: &Redirection, port: &PublishedPort) -> bool {
     one.host.is_none() || port.address().is_none() || one.host == port.address()
 }
 
-/// Plans the changes that delete the published ports of a container in one network. Adds to `deleted` what they
-/// redirected.
+/// Plans to delete a container's published ports in one network, and appends their redirections to `deleted`.
 fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
     for (chain, from) in [(chain_of(owner), HOSTPORT_DNAT), (old_chain_of(owner), OLD_SNAT)] {
@@ -359,7 +357,7 @@ fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>
     Ok(changes)
 }
 
-/// The containers of a network that have published ports and that `keep` refuses.
+/// Returns the containers of a network that have published ports, except the ids for which `keep` returns true.
 fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -> Result<HashSet<Owner>, KernelError> {
     let prefix = format!("dnat name: {network:?} id: \"");
     let owner = |rule: &Rule| {
@@ -387,7 +385,7 @@ pub(crate) fn install(
     Ok(others)
 }
 
-/// Describes what is missing of the published ports.
+/// Returns a message for each missing rule of the published ports.
 pub(crate) fn compare(
     nft: Option<&mut Nft>,
     owner: &Owner,
@@ -398,7 +396,7 @@ pub(crate) fn compare(
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
-/// Where the ports of all containers lead, in both variants.
+/// Lists the redirections of all containers, in both variants of iptables.
 pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
     let mut redirections = Vec::new();
     for program in find_programs(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
@@ -410,7 +408,7 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
     Ok(redirections)
 }
 
-/// The containers that have published ports.
+/// Returns the containers that have published ports.
 pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
@@ -428,7 +426,7 @@ pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, Kern
     Ok(users)
 }
 
-/// Deletes the published ports of an attachment. Adds to `deleted` where they were redirected, some perhaps twice.
+/// Deletes an attachment's published ports, and appends their redirections to `deleted`, possibly with duplicates.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
     owner: &Owner,
@@ -438,8 +436,8 @@ pub(crate) fn remove(
     change_all(nft, &programs, NAT, |_, tables| delete(tables, owner, deleted))
 }
 
-/// Deletes the published ports of the containers of a network that `keep` refuses. Adds to `deleted` where they were
-/// redirected, some perhaps twice.
+/// Deletes the published ports of a network's containers, except the ids for which `keep` returns true. Appends their
+/// redirections to `deleted`, possibly with duplicates.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -1,6 +1,7 @@
-//! The rules that accept new connections to subnets. The reference plugin has none.
+//! The iptables rules that accept new connections to subnets. The reference plugin has no such rules.
 //!
-//! They exist only if the [default](crate::chain_default) of `FORWARD` refuses packets, and come right before it:
+//! These rules exist only if the [default](crate::chain_default) of `FORWARD` drops packets, and come right before that
+//! default:
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
@@ -23,10 +24,10 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::nftables::forwarding::parse_comment;
 use crate::nftables::upgrade::is_settings_upgrade_pending;
 
-/// The chain that jumps to those of the subnets.
+/// The chain that jumps to the `CNM-IN-…` chain of each subnet.
 pub(super) const INBOUND: &str = "CNM-INBOUND";
 
-/// The chain `FORWARD`.
+/// The rules and the default of the iptables chain `FORWARD`.
 pub(crate) struct Forward {
     pub(super) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
@@ -34,7 +35,7 @@ pub(crate) struct Forward {
     pub(super) has_ufw: Option<bool>,
 }
 
-/// How the rules differ from the required ones, and the changes that correct it.
+/// The differences from the required rules, and the changes that correct them.
 #[derive(Debug, Default)]
 pub(super) struct Correction {
     pub(super) differences: Vec<String>,
@@ -55,7 +56,7 @@ impl Forward {
     ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
-            // It may be long.
+            // Do not follow this jump: CNI-FORWARD can be long, and is never the default.
             Some(CNI_FORWARD) => Effect::Other,
             _ => rule.effect(),
         };
@@ -66,12 +67,12 @@ impl Forward {
         Ok(Self { rules, default, has_ufw: None })
     }
 
-    /// The index of the first rule that jumps to a chain.
+    /// Returns the index of the first rule that jumps to a chain.
     pub(super) fn position(&self, chain: &str) -> Option<usize> {
         self.rules.iter().position(|listed| listed.rule.jump() == Some(chain))
     }
 
-    /// Compares the rules of some subnets, and the place of the jump to them.
+    /// Compares the subnets' inbound rules and the position of the jump to [`INBOUND`], and plans their correction.
     pub(super) fn correct(
         &self,
         tables: &mut Tables<'_>,
@@ -101,7 +102,7 @@ impl Forward {
 
             needs_jump = true;
             let rules = required_rules(accept);
-            // Keep the rules with RETURN that 0.3.0 has written for ufw's allow-lists: without them, ports would open.
+            // COMPAT(0.3.0): keep the RETURN rules for ufw's allow-lists. Deleting them would open ports.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
@@ -165,7 +166,7 @@ impl Forward {
         RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) }
     }
 
-    /// The subnets whose new connections cnm accepts before the default.
+    /// Returns the subnets whose new connections cnm accepts before the default.
     pub(crate) fn opened_subnets(&self, tables: &mut Tables<'_>) -> Result<Vec<IpNet>, KernelError> {
         let mut subnets = Vec::new();
         if self.position(INBOUND).is_some_and(|index| index < self.default.start) {
@@ -183,10 +184,10 @@ pub(super) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
     Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
 }
 
-/// Whether ufw is active in this variant of iptables. With `IPV6=no`, it sets the policy of IPv6 but has no chain
-/// there.
+/// Whether ufw is active in this variant of iptables. For IPv6, ufw's IPv4 chain counts, too: with `IPV6=no`, ufw sets
+/// the IPv6 policy but creates no IPv6 chain.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
-    // ufw stops IPv4 before IPv6.
+    // While ufw is stopping, its IPv6 chain outlives its IPv4 chain.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
         return Ok(true);
     }
@@ -198,14 +199,14 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
     }
 }
 
-/// Whether 0.3.0 has written an allow-list for the subnet. Its chain opens the other ports, and has another name if the
-/// network says `"acceptPublishedPorts": true`. A second chain would open the ports of the list, too.
+/// Whether the subnet has a chain from 0.3.0 that opens all ports except the ones on ufw's allow-lists. With
+/// `"acceptPublishedPorts": true`, cnm would add a second chain under another name, and so open the listed ports, too.
 fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
     let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
     Ok(!tables.rules(FILTER, &chain_of(&old), &|rule| rule.target == Some(Target::Return))?.is_empty())
 }
 
-/// The rule that accepts the packets to a subnet, or those with a `state`.
+/// Returns the rule that accepts packets to a subnet. `state` restricts it to a conntrack state.
 pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule {
     Rule {
         destination: Some(Condition { not: false, value: accept.subnet }),
@@ -216,8 +217,8 @@ pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
     }
 }
 
-/// The rules of a subnet's chain. It also accepts the connections that the subnet opens, unless they are accepted
-/// first.
+/// Returns the rules of a subnet's `CNM-IN-…` chain. They also accept the subnet's outgoing connections, unless
+/// `CNI-FORWARD` does that before the host's rules.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     let inbound = match accept.inbound {
         InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),
@@ -235,7 +236,7 @@ fn chain_of(accept: &ForwardAccept) -> String {
     accept.chain.replacen("CNM-", "CNM-IN-", 1)
 }
 
-/// Plans to delete the chains of some subnets, and [`INBOUND`] with the last one.
+/// Plans to delete the subnets' `CNM-IN-…` chains, and [`INBOUND`] if no other subnet uses it.
 pub(super) fn delete(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
     let mut chains = Vec::new();
     for chain in accepts.iter().map(|accept| chain_of(accept)) {

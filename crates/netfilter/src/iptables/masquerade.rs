@@ -23,15 +23,15 @@ use crate::wire::Nft;
 const NAT: &str = "nat";
 const POSTROUTING: &str = "POSTROUTING";
 
-/// Addresses of containers, and the ones that others see instead, at most one of each family. Without one, it is that
-/// of the interface by which a packet leaves.
+/// The container addresses to masquerade, and at most one `outbound` source address per family. Without an outbound
+/// address, packets get the address of the outgoing interface.
 #[derive(Debug, Default)]
 pub(crate) struct Masqueraded {
     pub(crate) addresses: Vec<IpNet>,
     pub(crate) outbound: Vec<IpAddr>,
 }
 
-/// The rules for `addresses`, which are all of one family.
+/// Returns the rules for `addresses`, which are all of one family.
 fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
     let chain = owner.masquerade_chain();
     let comment = comment(&owner.iptables_comment());
@@ -50,8 +50,8 @@ fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec
     rules
 }
 
-/// Plans to delete the rules of POSTROUTING for `addresses`, or all if there are none. The chain is deleted with the
-/// last of them.
+/// Plans to delete the jumps to a container's chain for `addresses`, or all jumps if `addresses` is empty. The chain is
+/// deleted with the last jump from POSTROUTING.
 fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
     if !tables.has_chain(NAT, chain)? {
         return Ok(Vec::new());
@@ -68,7 +68,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
     let is_last = others.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
-        // Those in chains of other programs.
+        // Also delete the jumps from other programs' chains, which would prevent the deletion of the chain.
         to_delete.extend(others);
     }
 
@@ -79,7 +79,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
     Ok(changes)
 }
 
-/// The chains of a network's containers that `keep` refuses.
+/// Returns the masquerading chains of a network's containers, except the ids for which `keep` returns true.
 fn unused_chains(
     tables: &mut Tables<'_>,
     network: &str,
@@ -103,7 +103,7 @@ fn of_family(addresses: &[IpNet], family: Family) -> Vec<IpNet> {
     addresses.iter().filter(|address| Family::of(address.addr()) == family).copied().collect()
 }
 
-/// The rules for each family in which there are addresses, with the family.
+/// Returns the required rules for each address family in use.
 fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (Family, Vec<RequiredRule>)> {
     let families = Family::BOTH.map(|family| (family, of_family(&masqueraded.addresses, family))).into_iter();
     families.filter(|(_, some)| !some.is_empty()).map(|(family, some)| {
@@ -112,7 +112,7 @@ fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (
     })
 }
 
-/// The containers that are masqueraded.
+/// Returns the containers that are masqueraded.
 pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let user = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?)?;
@@ -122,7 +122,7 @@ pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, Kern
     Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| user(&jump.rule)).collect())
 }
 
-/// Masquerades packets from some addresses.
+/// Creates the missing rules that masquerade an attachment's addresses.
 pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, masqueraded: &Masqueraded) -> Result<(), KernelError> {
     by_family(owner, masqueraded).try_for_each(|(family, rules)| {
         Iptables::default(family, nft.as_deref_mut()).change(&[NAT], &mut |tables| {
@@ -146,15 +146,15 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// Deletes the masquerading of an attachment. Without addresses, also that of the container's other interfaces in the
-/// network.
+/// Deletes an attachment's masquerading rules. If `addresses` is empty, also deletes the rules for the container's
+/// other interfaces in the network.
 pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
     let chain = owner.masquerade_chain();
     let programs = find_programs(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| delete(tables, &chain, &of_family(addresses, program.family)))
 }
 
-/// Deletes the masquerading of the containers of a network that `keep` refuses.
+/// Deletes the masquerading rules of a network's containers, except the ids for which `keep` returns true.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

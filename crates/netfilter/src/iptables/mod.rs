@@ -1,7 +1,7 @@
 //! iptables: masquerading, published ports and forwarding with the rules of the reference plugins.
 //!
-//! `masquerade`, `host_ports`, `cni_forward`, `accept` and `inbound` say which rules are required, and plan the
-//! changes. `tables` reads the rules that exist and makes the changes, by netlink or with the programs of iptables.
+//! `masquerade`, `host_ports` and `cni_forward` define the required rules and plan the changes. `tables` reads the
+//! existing rules and applies the changes, by netlink or with `iptables-restore`.
 
 pub(crate) mod accept;
 mod change;

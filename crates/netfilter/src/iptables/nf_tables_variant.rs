@@ -16,7 +16,8 @@ use crate::wire::{
     Question, Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
 };
 
-/// Where the base chains of iptables are hooked in. `iptables-nft` creates them when it is first used.
+/// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
+/// built-in chain exists only after its first use.
 pub(crate) fn hook(table: &str, chain: &str) -> Option<Hook> {
     match (table, chain) {
         ("raw", "PREROUTING") => Some(Hook::RAW),
@@ -28,12 +29,12 @@ pub(crate) fn hook(table: &str, chain: &str) -> Option<Hook> {
     }
 }
 
-/// A table of the nf_tables variant.
+/// Returns the nf_tables table in which `iptables-nft` stores an iptables table.
 pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
     Table { family: if family.is_v6() { TableFamily::Ipv6 } else { TableFamily::Ipv4 }, name }
 }
 
-/// Translates a rule. `None` if it contains something that is not known here.
+/// Translates an iptables rule to nf_tables. Returns `None` if cnm cannot encode one of its options.
 pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
     let mut nft = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
@@ -78,7 +79,7 @@ const fn operator<T>(condition: &Condition<T>) -> Operator {
     if condition.not { Operator::NotEqual } else { Operator::Equal }
 }
 
-/// The steps of a transaction that makes some changes. Fails if a rule has an option that is not known here.
+/// Translates changes to the steps of a transaction. Fails if cnm cannot encode an option of a rule.
 pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for change in changes {
@@ -113,8 +114,8 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
     Ok(steps)
 }
 
-/// The rules of a chain, or of all chains of a table, that `keep` selects. If `to` names chains, only rules that jump
-/// to one of them.
+/// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `to` is not empty, lists only
+/// jumps to these chains.
 pub(crate) fn list_rules(
     nft: &mut Nft,
     table: Table,
@@ -189,7 +190,7 @@ impl<'a> Parser<'a> {
         (selector.is_some() && register.map(be32) == Some(FIRST)).then_some(())
     }
 
-    /// `bitwise` with a mask, and nothing to invert.
+    /// Reads the mask of a `bitwise` expression. Returns `None` if the expression also flips bits.
     fn set_mask(&mut self, data: Attributes<'a>) -> Option<()> {
         let inside = |kind| data.find(kind).and_then(|value| Attributes::inside(value).find(NFTA_DATA_VALUE));
         self.mask = Some(inside(NFTA_BITWISE_MASK)?);
@@ -208,7 +209,7 @@ impl<'a> Parser<'a> {
         let family = self.family;
         let rule = &mut self.rule;
         let is = |selector: Selector| match (selector, loaded) {
-            // The length is that of the prefix.
+            // Ignore the length: a rule may load only the prefix of an address.
             (Selector::Payload { base, offset, .. }, Selector::Payload { base: b, offset: o, .. }) => {
                 (base, offset) == (b, o)
             }
@@ -264,18 +265,18 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Name, revision and data of a match or target.
+/// Returns the name, revision and data of a match or target.
 fn extension(data: Attributes<'_>) -> Option<(&[u8], u32, &[u8])> {
     let name = data.find(NFTA_TARGET_NAME)?.strip_suffix(&[0])?;
     Some((name, be32(data.find(NFTA_TARGET_REV)?), data.find(NFTA_TARGET_INFO)?))
 }
 
-/// The name of an interface. Without a NUL at the end, it is only the beginning of one.
+/// Parses an interface name. Returns `None` for a wildcard like `cni+`, which has no terminating NUL.
 fn device(not: bool, bytes: &[u8]) -> Option<Condition<String>> {
     bytes.contains(&0).then(|| Condition { not, value: read_text(bytes) })
 }
 
-/// The net of a comparison. Without a mask, the bytes of the prefix are compared.
+/// Parses the subnet in an address comparison. Without a mask, `bytes` holds exactly the prefix.
 fn net(family: Family, bytes: &[u8], mask: Option<&[u8]>) -> Option<IpNet> {
     let address = |bytes: &[u8]| {
         let mut octets = [0; 16];
@@ -303,7 +304,7 @@ mod tests {
         assert!(can("-s 0.0.0.0/0 -j ACCEPT", Family::V4) && !can("! -s 0.0.0.0/0 -j ACCEPT", Family::V4));
     }
 
-    /// Otherwise a rule for all ports but one would count as one for this port.
+    /// If the negation were ignored, a rule for all ports except 80 would count as a rule for port 80.
     #[test]
     fn as_root_negated_matches_of_iptables_are_read_as_unknown() {
         const RULES: [(&str, bool); 8] = [

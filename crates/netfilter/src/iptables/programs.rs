@@ -1,6 +1,6 @@
-//! iptables has two variants with separate rules: `iptables-nft` writes them to nf_tables, `iptables-legacy` to an
-//! older interface of the kernel. A host can have rules in both. `iptables` without a suffix is the administrator's
-//! choice, and we create rules there. We delete rules from both.
+//! Runs the binaries of iptables, which has two variants with separate rules: `iptables-nft` uses nf_tables, and
+//! `iptables-legacy` an older kernel interface. A host can have rules in both. cnm creates rules in the variant that
+//! the host calls `iptables`, and deletes rules from both.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ const ATTEMPTS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Variant {
-    /// The programs without a suffix, if it is not known which variant they are.
+    /// The host's `iptables`, if its variant is unknown, for example because it is a wrapper script.
     Default,
     Nft,
     Legacy,
@@ -27,11 +27,11 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// The programs that the host calls `iptables` or `ip6tables`.
+    /// Returns the programs that the host calls `iptables` or `ip6tables`.
     pub(crate) fn default(family: Family) -> Self {
         let this = Self { variant: Variant::Default, family };
         let file = this.find("restore").ok().and_then(|path| path.canonicalize().ok());
-        // Each variant is one executable with many names. Another name is a wrapper.
+        // Each variant is a multi-call binary. Any other file name means a wrapper.
         let variant = match file.as_ref().and_then(|file| file.file_name()?.to_str()) {
             Some("xtables-nft-multi") => Variant::Nft,
             Some("xtables-legacy-multi") => Variant::Legacy,
@@ -50,10 +50,10 @@ impl Program {
         programs::find(&format!("{family}{suffix}-{command}"), "iptables")
     }
 
-    /// The rules of one table or of all tables, as `iptables-save` prints them.
+    /// Returns the rules of one table or of all tables, as `iptables-save` prints them.
     ///
-    /// It creates no legacy table, and runs no program if there is none. Without the program there can be no legacy
-    /// rules of ours or of the reference plugins.
+    /// Does not run `iptables-legacy-save` if the table does not exist, because that would create it. A missing legacy
+    /// binary counts as no rules: neither cnm nor the reference plugins could have written any.
     pub(crate) fn save(self, tables: &[&str]) -> Result<String, KernelError> {
         let is_legacy = self.variant == Variant::Legacy;
         if is_legacy && !tables.iter().any(|table| has_legacy_table(self.family, table)) {
@@ -69,8 +69,8 @@ impl Program {
         }
     }
 
-    /// Reads the rules, lets `plan` write a script for `iptables-restore`, and runs it. It makes all changes or none.
-    /// An empty script is not run.
+    /// Reads the rules, lets `plan` write a script for `iptables-restore`, and runs the script unless it is empty.
+    /// After a failure, reads and plans again.
     pub(crate) fn change(
         self,
         tables: &[&str],
@@ -96,8 +96,8 @@ impl Program {
     }
 }
 
-/// The programs that may list rules of ours or of the reference plugins: those of the nf_tables variant for the
-/// families in `nft` (IPv4, IPv6), and the legacy ones if their `table` exists.
+/// Returns the variants that may hold rules of cnm or the reference plugins: `iptables-nft` for the families that are
+/// true in `nft` (IPv4, IPv6), and `iptables-legacy` where `table` exists.
 pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
@@ -111,9 +111,9 @@ pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
     programs
 }
 
-/// Whether the legacy iptables has a table. To list a table with iptables would create it.
+/// Whether `iptables-legacy` has a table. Reads /proc, because listing the table with iptables would create it.
 pub(crate) fn has_legacy_table(family: Family, table: &str) -> bool {
-    // Not /proc/net: that is the namespace of the process' first thread.
+    // /proc/net would show the network namespace of the main thread, not of this thread.
     let file = format!("/proc/thread-self/net/{}", if family.is_v6() { "ip6_tables_names" } else { "ip_tables_names" });
     std::fs::read_to_string(file).unwrap_or_default().lines().any(|name| name == table)
 }

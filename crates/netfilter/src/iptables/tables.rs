@@ -1,12 +1,11 @@
 //! Reads and changes the rules of iptables.
 //!
-//! Changes are planned from the rules that exist, then made all at once. If iptables is the nf_tables variant, this
-//! process does both by netlink, as `iptables-nft` would. To run `iptables-save` and `iptables-restore` instead would
-//! cost each ADD 8 ms more CPU time, and about 25 ms with 2,000 rules of other programs in the table. They are run in
-//! these cases:
+//! Changes are planned from the existing rules, then applied at once. For the nf_tables variant, cnm does both by
+//! netlink, as `iptables-nft` would. Running `iptables-save` and `iptables-restore` would cost each ADD 8 ms more CPU
+//! time, or about 25 ms with 2,000 rules in the table. cnm runs these binaries only:
 //!
 //! - for the legacy variant, or if `iptables` is a wrapper;
-//! - to write matches that we do not use ourselves, from `conditionsV4` and `conditionsV6` of portmap;
+//! - to write matches that cnm does not use itself, from `conditionsV4` and `conditionsV6` of portmap;
 //! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` lists them
 //!   all.
 
@@ -30,7 +29,7 @@ pub(crate) const FILTER: &str = "filter";
 pub(crate) enum Place {
     First,
     Last,
-    /// After the last jump to a chain whose name has this prefix. First if there is none.
+    /// After the last jump to a chain whose name has this prefix, or at the beginning if there is no such jump.
     AfterJumpsTo(&'static str),
     /// After this number of rules.
     After(usize),
@@ -46,19 +45,19 @@ pub(crate) struct RequiredRule {
 }
 
 impl RequiredRule {
-    /// A rule that is added at the beginning of a chain. `rule` is the text after the chain's name.
+    /// Returns a rule that is added at the beginning of a chain. `rule` is the text after the chain's name.
     pub(crate) fn first(table: &'static str, chain: &str, rule: &str) -> Self {
         Self { table, chain: chain.to_owned(), place: Place::First, rule: Rule::parse(rule) }
     }
 
-    /// A rule that is added at the end of a chain. `rule` is the text after the chain's name.
+    /// Returns a rule that is added at the end of a chain. `rule` is the text after the chain's name.
     pub(crate) fn last(table: &'static str, chain: &str, rule: &str) -> Self {
         Self { place: Place::Last, ..Self::first(table, chain, rule) }
     }
 }
 
 impl Display for RequiredRule {
-    /// What CHECK says if the rule is missing.
+    /// Writes the message by which CHECK reports that the rule is missing.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "iptables rule -A {}{} of table {} is missing", self.chain, self.rule, self.table)
     }
@@ -77,7 +76,7 @@ pub(crate) enum Tables<'a> {
 pub(crate) struct SavedChain<'a> {
     table: &'a str,
     name: &'a str,
-    /// `ACCEPT` or `DROP`; `-` if it is not a base chain.
+    /// `ACCEPT` or `DROP` for a built-in chain, and `-` for other chains.
     policy: &'a str,
 }
 
@@ -127,7 +126,8 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// The number of a chain's rules and of those that jump to it. It is found without listing them by netlink.
+    /// Counts a chain's rules plus the jumps to the chain. By netlink, this reads the kernel's counter and lists no
+    /// rules.
     pub(crate) fn count_uses(&mut self, table: &'static str, name: &str) -> Result<usize, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
@@ -140,7 +140,7 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// The rules of a chain that `keep` selects; none if the chain does not exist.
+    /// Returns the rules of a chain that `keep` selects; none if the chain does not exist.
     pub(crate) fn rules(
         &mut self,
         table: &'static str,
@@ -150,7 +150,7 @@ impl<'a> Tables<'a> {
         self.list(table, Some(chain), &[], keep)
     }
 
-    /// The rules of all chains of a table that `keep` selects.
+    /// Returns the rules of all chains of a table that `keep` selects.
     pub(crate) fn all_rules(
         &mut self,
         table: &'static str,
@@ -159,8 +159,8 @@ impl<'a> Tables<'a> {
         self.list(table, None, &[], keep)
     }
 
-    /// Those of the `required` rules that do not exist. Comments are not compared, because they differ between versions
-    /// of the reference plugins.
+    /// Returns the `required` rules that do not exist. Ignores comments, which differ between versions of the reference
+    /// plugins.
     pub(crate) fn missing(&mut self, mut required: Vec<RequiredRule>) -> Result<Vec<RequiredRule>, KernelError> {
         let chains: BTreeSet<(&str, String)> = required.iter().map(|rule| (rule.table, rule.chain.clone())).collect();
         for (table, chain) in chains {
@@ -176,7 +176,7 @@ impl<'a> Tables<'a> {
         Ok(required)
     }
 
-    /// The changes that add rules, and create the chains that they need.
+    /// Returns the changes that add rules, and create the chains that they need.
     pub(crate) fn create(&mut self, rules: Vec<RequiredRule>) -> Result<Vec<Change>, KernelError> {
         let mut changes = Vec::new();
         let mut checked = HashSet::new();
@@ -207,8 +207,9 @@ impl<'a> Tables<'a> {
         Ok(changes)
     }
 
-    /// The rules that jump to a chain. By netlink only the chains `from` are searched, because a whole table can be
-    /// long. If there are other rules, the kernel refuses to delete the chain, and `iptables-save` lists them.
+    /// Lists the jumps to the chain `to`. By netlink, only the chains `from` are searched, because a table can be long.
+    /// If that misses a jump, the kernel refuses to delete the chain, and [`Iptables::change`] retries with
+    /// `iptables-save`.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
@@ -225,8 +226,8 @@ impl<'a> Tables<'a> {
         Ok(jumps)
     }
 
-    /// The rules of a chain, or of all chains, that `keep` selects. If `to` names chains, only rules that jump to one
-    /// of them.
+    /// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `to` is not empty, the
+    /// netlink reader skips all rules except jumps to these chains.
     fn list(
         &mut self,
         table: &'static str,
@@ -256,7 +257,7 @@ fn chain_state(
     Ok(nft.ask(&[Question::Chain(nft_table(family, table), name)])?.answers[0].chain())
 }
 
-/// The change that adds a rule after the `first` rules of a chain.
+/// Returns the change that adds a rule after the `first` rules of a chain.
 fn insert_after(table: &'static str, chain: String, first: &[ListedRule], rule: Rule) -> Change {
     match first.last() {
         Some(previous) => Change::InsertAfter { table, previous: previous.clone(), number: first.len(), rule },
@@ -264,14 +265,15 @@ fn insert_after(table: &'static str, chain: String, first: &[ListedRule], rule: 
     }
 }
 
-/// Plans changes from the rules that exist. It may be called again if another program changes them meanwhile.
+/// A callback that plans changes from the existing rules. It is called again if another program changes the rules
+/// first.
 pub(crate) type Plan<'a> = &'a mut dyn FnMut(&mut Tables<'_>) -> Result<Vec<Change>, KernelError>;
 
 /// The rules of one variant and family, to be read and changed.
 #[derive(Debug)]
 pub(crate) struct Iptables<'a> {
     program: Program,
-    /// Only of the nf_tables variant.
+    /// The netlink socket. `None` if the binaries of iptables must be run instead.
     nft: Option<&'a mut Nft>,
 }
 
@@ -280,12 +282,12 @@ impl<'a> Iptables<'a> {
         Self { program, nft: if program.variant == Variant::Nft { nft } else { None } }
     }
 
-    /// What the host calls `iptables` or `ip6tables`.
+    /// Returns the variant that the host calls `iptables` or `ip6tables`.
     pub(crate) fn default(family: Family, nft: Option<&'a mut Nft>) -> Self {
         Self::new(Program::default(family), nft)
     }
 
-    /// Reads the `tables`.
+    /// Calls `read` with the current rules of the `tables`.
     pub(crate) fn read<T>(
         &mut self,
         tables: &[&str],
@@ -316,7 +318,7 @@ impl<'a> Iptables<'a> {
     }
 }
 
-/// Makes changes in several variants and families. `plan` gets the program for which it plans.
+/// Plans and applies changes for each of the `programs`, and continues after errors.
 pub(crate) fn change_all(
     mut nft: Option<&mut Nft>,
     programs: &[Program],
@@ -331,7 +333,7 @@ pub(crate) fn change_all(
     errors.into_result()
 }
 
-/// The programs that may list rules of a chain or, without a name, of a table.
+/// Returns the variants of iptables that may have the chain, or the table if `chain` is `None`.
 pub(crate) fn find_programs(
     nft: Option<&mut Nft>,
     table: &'static str,

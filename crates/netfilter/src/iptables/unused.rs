@@ -1,4 +1,4 @@
-//! Deletes the chains that all networks share in the table `filter`, when none uses them.
+//! Deletes the shared chains in the iptables table `filter` when no network uses them.
 
 use model::{Family, KernelError};
 
@@ -9,8 +9,8 @@ use crate::iptables::programs::Variant;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
 use crate::wire::{Nft, Step};
 
-/// Deletes `CNI-FORWARD` and the chain `admin` in both variants, unless they have other rules than the jump from one to
-/// the other. A table of the nf_tables variant in which nothing else is left is deleted, too.
+/// Deletes `CNI-FORWARD` and the chain `admin` in both variants, if their only rule is the jump between them. Also
+/// deletes the table `filter` of `iptables-nft` if it is then empty.
 pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> Result<(), KernelError> {
     let programs = find_programs(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
     change_all(nft.as_deref_mut(), &programs, FILTER, |_, tables| plan_deletion(tables, admin))?;

@@ -1,4 +1,4 @@
-//! Errors that say which network or endpoint already has what is needed.
+//! Errors that name the network or endpoint that already holds a required set element.
 
 use model::KernelError;
 use model::errno::EEXIST;
@@ -7,10 +7,10 @@ use crate::nftables::definition::{SharedChain, USERS};
 use crate::nftables::required::KINDS;
 use crate::wire::{Element, Nft, Step};
 
-/// An element that exists or is added by `steps`, and whose range overlaps that of `wanted`.
+/// Finds an element whose range overlaps the range of `wanted`, in the kernel or among the additions in `steps`.
 ///
-/// The kernel accepts a range that contains another one. Then the order in which they were added decides which one a
-/// packet matches.
+/// The kernel does not reject a range that contains another range. The order of their creation would then decide which
+/// range a packet matches.
 pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> Result<Option<Element>, KernelError> {
     if wanted.end.is_none() {
         return Ok(None);
@@ -23,7 +23,7 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
     Ok(all.find(|other| wanted.overlaps(other)))
 }
 
-/// The error if `found` jumps to another shared chain than `wanted`.
+/// Returns the error for an element that jumps to a different shared chain than `wanted` does.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, found: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
@@ -39,7 +39,7 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, found: &Element) -
     Ok(KernelError::new(format!("{what} by chain {name}"), EEXIST, message))
 }
 
-/// The error if `found` has the key of `wanted` and another owner.
+/// Returns the error for an element that has the key of `wanted`, but belongs to another owner.
 pub(super) fn owner_conflict(wanted: &Element, found: &Element) -> KernelError {
     let holder = if found.comment.is_empty() { "an unknown program" } else { &found.comment };
     let message = format!(

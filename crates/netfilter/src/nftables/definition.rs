@@ -1,13 +1,13 @@
-//! The types with which a firewall feature describes its part of our tables. There is a module for each feature;
+//! The types with which a firewall feature describes its part of cnm's tables. There is a module for each feature;
 //! `ruleset` creates, compares and deletes what they describe.
 //!
 //! - A [`Base`] has the sets of a feature and the chains that the kernel calls. They look packets up in the sets.
 //! - A [`SharedChain`] has the rules for one bridge or subnet, and elements by which packets find it. Each network that
-//!   uses the chain has an element in [`USERS`] that jumps to it. The kernel refuses to delete a chain with users.
+//!   uses the chain has an element in [`USERS`] that jumps to it. The kernel refuses to delete a chain with owners.
 //! - Other elements belong to one endpoint. Their comment begins with its [`OwnerTag`].
 //!
-//! Rules belong to networks wherever possible. After a transaction that deletes something, closing the socket takes 10
-//! to 20 ms (the kernel waits for RCU), so a DEL should not need one.
+//! Rules belong to networks wherever possible, so that most DELs delete nothing. After a deletion, closing the socket
+//! takes 10 to 20 ms, because the kernel waits for an RCU grace period.
 //!
 //! A change of a name, a set or a rule needs a new [`VERSION`].
 
@@ -18,49 +18,49 @@ use crate::wire::{
     Answer, DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict,
 };
 
-/// Our table for IP packets.
+/// cnm's table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
-/// Our table for bridged frames.
+/// cnm's table for bridged frames.
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
-/// The version: the name of an empty chain in each table, because the kernel never changes the comment of a table.
+/// The layout version. Each table stores it as the name of an empty chain, because a table's comment cannot be changed.
 ///
-/// A change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old rules.
-/// If it changes what `overlay-agent` writes, [`model::FIREWALL_LAYOUT`] needs it, too.
+/// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
+/// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
 pub(crate) const VERSION: &str = "layout-4";
-/// The versions whose programs can use these tables, which also have their chains. Such a program that is still running
-/// would replace the tables otherwise.
+/// The earlier layouts whose binaries can work with the current tables. The tables keep these version chains, because
+/// an old process that is still running would otherwise replace the tables.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment of both tables.
 pub(super) const COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
-/// The steps that create one of our tables and the chains with its versions.
+/// Returns the steps that create one of cnm's tables and its version chains.
 pub(super) fn create_version(table: Table) -> impl Iterator<Item = Step> {
     let chains =
         COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
     std::iter::once(Step::AddTable(table, COMMENT)).chain(chains)
 }
 
-/// A set of table `inet cnm`.
+/// Defines a set in table `inet cnm`.
 pub(crate) const fn set(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: INET, name, key, value: Value::None, intervals: false, anonymous: 0 }
 }
 
-/// A map of table `inet cnm` from a key to a chain.
+/// Defines a map in table `inet cnm` from a key to a chain.
 pub(crate) const fn map(name: &'static str, key: &'static [DataType]) -> Set {
     Set { value: Value::Verdict, ..set(name, key) }
 }
 
-/// The rules that look up the interface by which a packet leaves: in a map for IPv4, and in one for IPv6.
+/// Returns two rules that look up a packet's output interface: in the map `v4` for IPv4, and in `v6` for IPv6.
 pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) -> Vec<Rule> {
     let rule = |(family, set)| Rule::default().family(family).lookup(&[Selector::OIFNAME], set).comment(comment);
     [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
-/// The networks that use a shared chain. No packet is looked up here. The key is a hash of the user and one of the
-/// chain's name.
+/// Records which networks and endpoints own each shared chain. No rule uses this map. The key is a hash of the owner
+/// followed by a hash of the chain's name.
 pub(crate) static USERS: Set = map("chain_users", &[DataType::Mark; 4]);
 
-/// A chain as it should be.
+/// The desired state of a chain.
 #[derive(Debug, Clone)]
 pub(crate) struct Chain {
     pub(crate) table: Table,
@@ -71,26 +71,27 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// A base chain of table `inet cnm`.
+    /// Returns a base chain of table `inet cnm`.
     pub(crate) fn with_hook(name: &str, hook: Hook, rules: Vec<Rule>) -> Self {
         Self { table: INET, name: name.to_owned(), hook: Some(hook), rules }
     }
 
-    /// The steps that create the chain.
+    /// Returns the steps that create the chain.
     pub(crate) fn create(&self) -> impl Iterator<Item = Step> {
         let add = Step::AddChain(self.table, self.name.clone(), self.hook);
         std::iter::once(add).chain(self.add_rules())
     }
 
-    /// The steps that add the rules to the empty chain.
+    /// Returns the steps that add the rules to the empty chain.
     pub(crate) fn add_rules(&self) -> impl Iterator<Item = Step> {
         self.rules.iter().map(|rule| Step::AddRule(self.table, self.name.clone(), rule.clone()))
     }
 }
 
-/// Whether the kernel has all rules of chains to which nothing else jumps. `answers` are those about the chains.
+/// Whether the kernel's use counts in `answers` show that each chain has all its rules. This works only if all jumps to
+/// the chains come from `chains` themselves.
 pub(crate) fn have_all_rules(chains: &[Chain], answers: &[Answer]) -> bool {
-    // The kernel counts the rules of a chain together with those that jump to it.
+    // A chain's use count is the number of its rules plus the number of jumps to it.
     let uses = |chain: &Chain| {
         let rules = chains.iter().flat_map(|other| &other.rules);
         chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
@@ -101,21 +102,20 @@ pub(crate) fn have_all_rules(chains: &[Chain], answers: &[Answer]) -> bool {
 
 /// The sets of a feature, and the chains that look packets up in them.
 ///
-/// The first endpoint that needs them creates them in one transaction. They are never deleted: deleting a base chain
-/// costs the next transaction about 10 ms.
+/// The first endpoint that needs a base creates it in one transaction. A base is never deleted, because deleting a base
+/// chain delays the next transaction by about 10 ms.
 #[derive(Debug)]
 pub(crate) struct Base {
     pub(crate) table: Table,
     pub(crate) sets: &'static [&'static Set],
-    /// Chains whose rules are not described here: the administrator's, and text for nft(8). They are created if they
-    /// are missing, and never changed.
+    /// Chains that are created empty and then filled by others: the administrator, nft(8), or another module.
     pub(crate) open_chains: &'static [&'static str],
-    /// In the order of creation: a chain comes before those that jump to it.
+    /// Returns the chains in creation order: the target of a jump comes first.
     pub(crate) chains: fn() -> Vec<Chain>,
 }
 
 impl Base {
-    /// The steps that create what is missing of everything but [`Base::chains`].
+    /// Returns the steps that create the table, the sets and the open chains, unless they exist.
     pub(crate) fn create_objects(&self) -> impl Iterator<Item = Step> {
         let sets = self.sets.iter().copied().map(Step::AddSet);
         let open_chains = self.open_chains.iter().map(|name| Step::EnsureChain(self.table, (*name).into()));
@@ -123,42 +123,43 @@ impl Base {
     }
 }
 
-/// What is the same for all shared chains of one kind.
+/// A kind of shared chain, such as masquerading: how its chains are named, and which rules and elements they get.
 #[derive(Debug)]
 pub(crate) struct ChainKind {
-    /// The names of the chains are `<prefix>-<interface>`, with a subnet `<prefix>-<interface>-<subnet>`. Behind that,
-    /// `//` is before each argument.
+    /// The prefix of the chain names: `<prefix>-<interface>` or `<prefix>-<interface>-<subnet>`, followed by
+    /// `//<argument>` for each argument.
     pub(crate) prefix: &'static str,
     pub(crate) scope: Scope,
     pub(crate) base: &'static Base,
     pub(crate) rules: fn(&SharedChain) -> Vec<Rule>,
-    /// The elements by which packets find the chain. They are created and deleted with it.
+    /// Returns the set elements that direct packets to the chain. They are created and deleted with the chain.
     pub(crate) elements: fn(&SharedChain) -> Vec<Element>,
     /// What the chain does, for errors. `{device}` stands for the interface.
     pub(crate) purpose: &'static str,
-    /// Why it is impossible if such an element jumps to another chain. `{other}` stands for that chain, and
-    /// `{networks}` for those that use it.
+    /// The error message if one of the `elements` already jumps to another chain. `{other}` stands for that chain, and
+    /// `{networks}` for its owners.
     pub(crate) conflict: &'static str,
 }
 
-/// What a shared chain is for.
+/// What a shared chain applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Interface,
-    /// A subnet behind an interface.
+    /// A subnet on one interface.
     Subnet,
-    /// A subnet behind an interface or, without a name, behind any.
+    /// A subnet on one interface, or on all interfaces if the interface name is empty.
     AnySubnet,
 }
 
-/// A chain of table `inet cnm` that networks share. All about it follows from its name, so DEL needs no configuration.
+/// A chain in `inet cnm` that networks share. Its name determines its rules and elements, so DEL needs no
+/// configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedChain {
     pub(crate) kind: &'static ChainKind,
     /// The name of the interface, or empty.
     pub(crate) device: String,
     pub(crate) subnet: Option<IpNet>,
-    /// What else the rules contain, for example the address of [`masquerade::TO_ADDRESS`](super::masquerade).
+    /// Further values that the rules depend on, for example the source address for SNAT.
     pub(crate) arguments: Vec<String>,
 }
 
@@ -175,8 +176,8 @@ impl SharedChain {
         Self { arguments: arguments.into_iter().collect(), ..self }
     }
 
-    /// The name. It has only characters that nft(8) reads without quotes: `:` of an IPv6 address becomes `_`, and other
-    /// characters of an interface name `/` and two hexadecimal digits.
+    /// Returns the chain's name, which uses only characters that nft(8) reads without quotes. `:` in an IPv6 subnet
+    /// becomes `_`. A special character in an interface name becomes `/` and two hexadecimal digits.
     pub(crate) fn name(&self) -> String {
         let mut name = format!("{}-{}", self.kind.prefix, escape(&self.device));
         if let Some(subnet) = self.subnet {
@@ -208,29 +209,29 @@ impl SharedChain {
         Chain { table: INET, name: self.name(), hook: None, rules: (self.kind.rules)(self) }
     }
 
-    /// The elements by which packets find the chain.
+    /// Returns the set elements that direct packets to the chain.
     pub(crate) fn elements(&self) -> Vec<Element> {
         (self.kind.elements)(self)
     }
 
-    /// An element for the interface. In a map it jumps to the chain.
+    /// Returns an element whose key is the chain's interface. In a verdict map, the element jumps to the chain.
     pub(crate) fn device_element(&self, set: &'static Set) -> Element {
         let verdict = (set.value == Value::Verdict).then(|| Verdict::Jump(self.name()));
         Element { verdict, ..Element::new(set, Key::default().ifname(&self.device)) }
     }
 
-    /// The element of [`USERS`] for a network.
+    /// Returns the element of [`USERS`] that makes a network an owner of the chain.
     pub(crate) fn network_user(&self, network: &str) -> Element {
         self.user(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// The element of [`USERS`] for one endpoint. Only endpoints of other drivers have some, because these drivers do
-    /// not tell when the last endpoint of a network is deleted.
+    /// Returns the element of [`USERS`] that makes one endpoint an owner of the chain. Third-party drivers need this,
+    /// because cnm does not learn when their network's last endpoint is deleted.
     pub(crate) fn endpoint_user(&self, owner: &Owner) -> Element {
         self.user(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// The element of [`USERS`] for a user with these 8 bytes of a hash.
+    /// Returns the element of [`USERS`] for the owner with this 8-byte hash.
     pub(crate) fn user(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());
@@ -238,13 +239,13 @@ impl SharedChain {
     }
 }
 
-/// Hexadecimal digits as marks, because nft(8) shows marks in hexadecimal.
+/// Packs hexadecimal digits into a key of 32-bit marks, so that nft(8) lists the same digits.
 pub(crate) fn marks(digits: &str) -> Key {
     let words = (0..).step_by(8).map_while(|at| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok());
     words.fold(Key::default(), |key, mark| key.bytes(&mark.to_ne_bytes()))
 }
 
-/// What is before each argument in the name of a chain. [`escape`] never writes it.
+/// The separator before each argument in a chain's name. [`escape`] never produces it.
 const ARGUMENT: &str = "//";
 
 fn escape(device: &str) -> String {

@@ -16,16 +16,17 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that have elements of their own in [`USERS`]. DEL of others is one question.
+/// The endpoints that own chains in [`USERS`] individually. DEL of any other endpoint needs only one look-up in this
+/// set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
-/// The subnets that were added to a zone of firewalld: the handle of its table, and a hash of the subnet. firewalld
-/// forgets them when it is reloaded, and then its table has another handle.
+/// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
+/// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
 pub(crate) static ZONED: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// Interface and addresses of the masqueraded subnets.
 static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[DataType::Ifname, DataType::Ipv4]) };
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
 
-/// The chain with only the administrator's rules. It works on every kernel that has nf_tables.
+/// The forward chain with only the jump to the administrator's chain. It works on every kernel that has nf_tables.
 pub(super) static MINIMAL_BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &OWNERS, &ZONED],
@@ -33,7 +34,7 @@ pub(super) static MINIMAL_BASE: Base = Base {
     chains: || vec![Chain::with_hook(CHAIN, Hook::FORWARD, vec![jump_to_admin()])],
 };
 
-/// The chain with all rules. It has everything of [`MINIMAL_BASE`], and replaces that.
+/// The complete forward filter. It includes and replaces [`MINIMAL_BASE`].
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
@@ -49,7 +50,7 @@ pub(super) const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(12
 /// The comment of the rules that drop packets with a forged loopback address.
 pub(super) const FORGED_LOOPBACK: &str = "loopback addresses do not come from other machines (RFC 1122)";
 
-/// The set of the masqueraded subnets of a family.
+/// Returns the set of the masqueraded subnets of a family.
 pub(super) fn masqueraded(family: Family) -> &'static Set {
     if family.is_v6() { &MASQUERADED6 } else { &MASQUERADED4 }
 }
@@ -58,8 +59,8 @@ fn jump_to_admin() -> Rule {
     Rule::default().verdict(Verdict::Jump(ADMIN.into())).comment("rules of the administrator")
 }
 
-/// The rules of the base chain. Where they can, they begin with a byte of a header, which the kernel compares without a
-/// function call.
+/// Returns the rules of the base chain. Where possible, a rule first compares a header byte, which the kernel does
+/// without a function call.
 fn rules() -> Vec<Rule> {
     const SYN_FLAG: u8 = 2;
     let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, Operator::Equal).family(Family::V4);
@@ -81,7 +82,8 @@ fn invalid_rules() -> Vec<Rule> {
     Family::BOTH.map(rule).into()
 }
 
-/// The groups of links decide first, because a look-up of a range costs each connection 1 % more CPU time.
+/// Returns the rules that clamp the MSS of outgoing connections. They test the link group first, because a look-up in
+/// the subnet ranges costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
     // The groups of `model::network_group` and `model::shared_group`.
     const GROUPS: u32 = 0x4000_0000;

@@ -1,4 +1,5 @@
-//! Forwarded packets ([`Intent::Forward`](model::Intent)): ingress policies, and who needs which accept rules.
+//! Records which subnets need accept rules in other programs' firewalls. A record is an empty chain in `inet cnm` whose
+//! name describes the rules, such as `accept-cni0-10.1.2.0/24`. The rules are deleted with the record's last owner.
 
 use std::slice::Iter;
 
@@ -12,12 +13,13 @@ use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedCha
 use crate::nftables::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
 use crate::wire::{Answer, DataType, Element, Hook, Key, Nft, Question, Rule, Selector, Set, Verdict};
 
-/// Bridge with an ingress policy -> its chain, for packets from the bridge.
+/// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
 pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
 /// The bridges with an ingress policy.
 static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
 
-/// Not a part of [`MINIMAL_BASE`], because most hosts have no policy, and each packet would pay for the look-up.
+/// The base chain for ingress policies. It is separate from [`MINIMAL_BASE`], because most hosts have no policy, and
+/// each packet would pay for the look-up.
 pub(super) static POLICY_BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &FROM, &TO],
@@ -37,7 +39,7 @@ pub(super) static SAME_BRIDGE: ChainKind = ChainKind {
     },
     ..ISOLATED_KIND
 };
-/// Drops packets from the bridge to itself, too.
+/// Drops packets from the bridge to every bridge with an ingress policy, including itself.
 pub(super) static ISOLATED: ChainKind = ISOLATED_KIND;
 
 const ISOLATED_KIND: ChainKind = ChainKind {
@@ -55,8 +57,8 @@ fn drop_to_bridges(reason: &str) -> Rule {
     Rule::default().lookup(&[Selector::OIFNAME], &TO).verdict(Verdict::Drop).comment(reason)
 }
 
-/// An empty chain that no packet passes. It records that a subnet needs a [`ForwardAccept`], and [`USERS`] has
-/// those who need it.
+/// An empty chain that records that a subnet needs a [`ForwardAccept`]. No packet passes it. [`USERS`] lists its
+/// owners.
 pub(super) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
@@ -67,23 +69,23 @@ pub(super) static ACCEPT: ChainKind = ChainKind {
 };
 /// An empty chain like [`ACCEPT`], for a [`ForwardAccept`] that also accepts new connections to the subnet.
 pub(super) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// An empty chain like [`ACCEPT`], for an attachment with the backend iptables. The rules in iptables belong to the
+/// An empty chain like [`ACCEPT`], for an attachment with the iptables backend. The rules in iptables belong to the
 /// attachment.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
-/// The arguments of a chain that record `acceptPublishedPorts` of its network: `false` and `true`.
+/// The arguments in a record's name that stand for `acceptPublishedPorts`: `outbound` for false, `published` for true.
 const OUTBOUND: &str = "outbound";
 const PUBLISHED: &str = "published";
-/// The argument of a chain whose [`ForwardAccept`] overrides no explicit rule.
+/// The argument in a record's name that puts all of its accept rules after the host's explicit rules.
 const LAST: &str = "last";
 
-/// The record for [`Intent::AcceptRouted`](model::Intent).
+/// Returns the record for [`Intent::AcceptRouted`](model::Intent).
 pub(super) fn routed_chain(subnet: IpNet) -> SharedChain {
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
 }
 
-/// The accept rules that a chain records, if it is such a record.
+/// Returns the accept rules that a chain records, or `None` if the chain is not a record.
 pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     if chain.kind.scope != Scope::AnySubnet {
         return None;
@@ -105,25 +107,27 @@ pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     })
 }
 
-/// Completes accept rules that do not say `acceptPublishedPorts` with the value of their network, or else of the host.
-/// A driver does not get the key of the plugin `firewall`, so it finds the network's value in that plugin's record.
+/// Returns a copy of `accepts` in which an unset `acceptPublishedPorts` has the network's value, or else the host's. A
+/// driver does not see the configuration of the plugin `firewall`, so the network's value is read from that plugin's
+/// record.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
     let answers = nft.ask(&setting_questions(accepts))?.answers;
     with_answered_settings(nft, accepts, &mut answers.iter())
 }
 
-/// Asks for the chains that would record `acceptPublishedPorts`.
+/// Returns the requests for the chains whose existence records `acceptPublishedPorts`.
 pub(crate) fn setting_questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
     accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Question::Chain(INET, name)).collect()
 }
 
-/// Whether the `answers` to the [`setting_questions`] show another value than the plugin `firewall` has in `accepts`.
+/// Whether the replies to [`setting_questions`] show a recorded `acceptPublishedPorts` that differs from the value in
+/// `accepts`.
 pub(crate) fn has_other_setting(accepts: &[ForwardAccept], answers: &[Answer]) -> bool {
     let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(answers);
     chains.any(|((_, value), answer)| answer.exists() && accepts[0].accepts_published != Some(*value))
 }
 
-/// Like [`with_settings`]. It takes the answers to the [`setting_questions`] from `answers`.
+/// Like [`with_settings`], for a caller that has already sent the [`setting_questions`]. Consumes their replies.
 pub(crate) fn with_answered_settings(
     nft: &mut Nft,
     incomplete: &[ForwardAccept],
@@ -134,7 +138,8 @@ pub(crate) fn with_answered_settings(
         let existing = accept.setting_chains.iter().zip(answers.by_ref()).filter(|(_, answer)| answer.exists());
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // Ingress addresses are not in the network's subnet, which the names of its records contain.
+            // The network's records are named after its subnet, not after the ingress addresses. Find them by the
+            // interface.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
             of_network = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -144,30 +149,31 @@ pub(crate) fn with_answered_settings(
     Ok(complete)
 }
 
-/// The existing chains that record accept rules for an interface.
+/// Returns the existing chains that record accept rules for an interface.
 pub(crate) fn records_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     let records = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
     Ok(records.filter(|record| record.device == device.unwrap_or_default()).collect())
 }
 
-/// The accept rules that some chains record.
+/// Returns the accept rules that the given chains record.
 pub(crate) fn accepts(chains: &[SharedChain]) -> Vec<ForwardAccept> {
     chains.iter().filter_map(accept_of).collect()
 }
 
-/// The accept rules that have this comment.
+/// Parses the comment of one of cnm's accept rules. Returns `None` for other comments.
 pub(crate) fn parse_comment(comment: &str) -> Option<ForwardAccept> {
     accept_of(&SharedChain::parse(comment.strip_prefix(COMMENT_PREFIX)?, &ACCEPT_KINDS)?)
 }
 
-/// The accept rules that all existing chains record.
+/// Returns the accept rules that all existing chains record.
 pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
 }
 
-/// The chains that an attachment with the backend iptables needs, so that tables of nftables do not drop its packets.
+/// Returns the records for an attachment with the iptables backend, which needs accept rules in other nftables tables,
+/// too.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
@@ -179,7 +185,7 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
         .with_arguments(argument.map(str::to_owned))
 }
 
-/// The chains that an attachment needs.
+/// Returns the shared chains for an attachment: its ingress policy, and a record for each address.
 pub(super) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {
@@ -192,13 +198,13 @@ pub(super) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     policy.into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
 }
 
-/// The element of [`OWNERS`] for an endpoint.
+/// Returns the element of [`OWNERS`] for an endpoint.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
 }
 
-/// The element of [`ZONED`] for a member of a zone and the table of firewalld with this handle.
+/// Returns the element of [`ZONED`] for a zone member. `handle` is the handle of firewalld's table.
 pub(crate) fn zoned_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
     Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&member.name())).done()))

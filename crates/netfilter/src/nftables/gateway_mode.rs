@@ -6,7 +6,7 @@ use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedCha
 use crate::nftables::port_maps::published_ports;
 use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 
-/// Bridge -> its chain for IPv4 packets to the bridge.
+/// Maps a bridge to its chain for IPv4 packets to the bridge.
 static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);
 static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
 
@@ -31,7 +31,7 @@ static ROUTED4: ChainKind =
     kind("gateway-mode4-routed", |chain| rules(chain, Some(Family::V4)), |chain| vec![chain.device_element(&TO4)]);
 static ROUTED6: ChainKind =
     kind("gateway-mode6-routed", |chain| rules(chain, Some(Family::V6)), |chain| vec![chain.device_element(&TO6)]);
-/// As [`NAT4`] and [`NAT6`]. The arguments are the interfaces from which published ports can also be reached at the
+/// Like [`NAT4`] and [`NAT6`]. The arguments are the interfaces from which published ports can also be reached at the
 /// endpoints' own addresses.
 static TRUSTED4: ChainKind =
     kind("gateway-mode4-trusted", |chain| trusted_rules(chain, Family::V4), |chain| vec![chain.device_element(&TO4)]);
@@ -39,7 +39,7 @@ static TRUSTED6: ChainKind =
     kind("gateway-mode6-trusted", |chain| trusted_rules(chain, Family::V6), |chain| vec![chain.device_element(&TO6)]);
 pub(super) static KINDS: [&ChainKind; 6] = [&NAT4, &NAT6, &ROUTED4, &ROUTED6, &TRUSTED4, &TRUSTED6];
 
-/// The chain that limits the connections to a bridge. `None` if all are accepted.
+/// Returns the chain that limits the connections to a bridge. `None` if all are accepted.
 pub(super) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[String]) -> Option<SharedChain> {
     let kind = match (mode, family) {
         (Inbound::HostPorts, Family::V4) if !trusted.is_empty() => &TRUSTED4,
@@ -67,7 +67,8 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     rules
 }
 
-/// `published` is the family whose ICMP messages and published ports are accepted at the endpoints' own addresses.
+/// Returns the rules of a gateway mode. In the routed mode, `published` is the family whose ICMP messages and published
+/// ports are accepted at the endpoints' own addresses.
 fn rules(chain: &SharedChain, published: Option<Family>) -> Vec<Rule> {
     let mut accepted = vec![
         Rule::default().iifname(&chain.device).comment("inside of the network"),

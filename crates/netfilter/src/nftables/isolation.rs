@@ -1,11 +1,11 @@
-//! Networks from and to which the host does not forward packets ([`Intent::Isolate`](model::Intent)).
+//! The network options `internal` and `icc` ([`Intent::Isolate`](model::Intent)), which restrict forwarding.
 
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Bridge -> its chain, for packets from the bridge.
+/// Maps a bridge to its chain, for packets from the bridge.
 static FROM: Set = map("isolate_from", &[DataType::Ifname]);
-/// Bridge -> its chain, for packets to the bridge.
+/// Maps a bridge to its chain, for packets to the bridge.
 static TO: Set = map("isolate_to", &[DataType::Ifname]);
 
 pub(super) static BASE: Base = Base {
@@ -32,7 +32,7 @@ pub(super) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
 pub(super) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
     vec![within(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
 });
-/// Does both.
+/// Drops all forwarded packets from and to the bridge.
 pub(super) static INTERNAL_WITHOUT_ICC: ChainKind =
     kind("isolate-all", |_| vec![Rule::default().verdict(Verdict::Drop).comment("internal, and icc is false")]);
 

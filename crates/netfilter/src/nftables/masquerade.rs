@@ -12,7 +12,7 @@ use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Sel
 const MULTICAST4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
 const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
 
-/// Interface and source address -> the chain of the subnet.
+/// Maps interface and source address to the chain of the subnet.
 static SUBNETS4: Set = Set { intervals: true, ..map("ipmasq4", &[DataType::Ifname, DataType::Ipv4]) };
 static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifname, DataType::Ipv6]) };
 
@@ -46,7 +46,7 @@ pub(super) static SUBNET: ChainKind = ChainKind {
     conflict: CONFLICT,
 };
 
-/// Gives packets that leave a subnet a certain address of the host: the argument of the chain.
+/// Changes the source of packets that leave a subnet to a fixed address (SNAT). The address is the chain's argument.
 pub(super) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
@@ -58,7 +58,7 @@ pub(super) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain that no packet passes. It records that iptables masquerades a subnet, which needs the filter, too.
+/// An empty chain that records that iptables masquerades a subnet, so that [`forward_filter`] covers the subnet, too.
 pub(super) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -70,15 +70,16 @@ pub(super) static BESIDE_IPTABLES: ChainKind = ChainKind {
 const CONFLICT: &str = "chain {other} of {networks} overlaps; give each network a bridge or a subnet of its own; a subnet and its \
                         outbound address cannot change while its network has endpoints";
 
-/// The chain for a subnet. `outbound` is the address that others see, if it is not that of the interface.
+/// Returns the chain that masquerades a subnet. `outbound` is the source address to use instead of the outgoing
+/// interface's address.
 pub(super) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> SharedChain {
     let kind = if outbound.is_some() { &TO_ADDRESS } else { &SUBNET };
-    // As in a subnet, `:` becomes `_`.
+    // A chain name cannot contain `:`, so it becomes `_`.
     let outbound = outbound.map(|address| address.to_string().replace(':', "_"));
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
 
-/// `others` is for packets that leave the subnet.
+/// Returns the rules of a subnet's chain, which apply the rule `others` to packets that leave the subnet.
 fn rules(chain: &SharedChain, others: Rule) -> Vec<Rule> {
     let inside = chain.subnet.map(|subnet| {
         Rule::default().daddr(subnet).verdict(Verdict::Return).comment("containers see each other's addresses")
@@ -99,13 +100,13 @@ fn elements(chain: &SharedChain) -> Vec<Element> {
     jump.into_iter().chain(filter_element(chain)).collect()
 }
 
-/// The element by which [`forward_filter`] knows the subnet of a chain.
+/// Returns the element that adds a chain's subnet to [`forward_filter`].
 pub(super) fn filter_element(chain: &SharedChain) -> Option<Element> {
     let subnet = chain.subnet?;
     Some(range(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))
 }
 
-/// All addresses of a subnet behind an interface.
+/// Returns the range element that covers all addresses of a subnet on an interface.
 fn range(set: &'static Set, device: &str, subnet: IpNet) -> Element {
     Element {
         end: Some(Key::default().last_ifname(device).address(subnet.broadcast()).done()),

@@ -1,4 +1,4 @@
-//! Our tables `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
+//! cnm's tables `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
 //!
 //! Each firewall feature has a module that describes its sets, chains and rules with the types in `definition`.
 //! `required` says which of them an intent needs, and `ruleset` creates, compares and deletes them. Published ports

@@ -1,4 +1,4 @@
-//! The kernel modules that our rules need. The kernel loads them on demand, but some devices do not have all of them.
+//! The kernel modules that cnm's rules need. The kernel loads them on demand, but some devices do not have all of them.
 
 use model::errno::ENOENT;
 use model::{Family, KernelError};
@@ -6,11 +6,11 @@ use model::{Family, KernelError};
 use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step};
 
-/// Asks for chains that translate addresses. Where one exists, the kernel has the modules.
+/// Requests for cnm's NAT chains. If one of the chains exists, the kernel has the modules.
 pub(crate) const QUESTIONS: [Question<'static>; 2] =
     [Question::Chain(INET, "ipmasq-postrouting"), Question::Chain(INET, "publish-prerouting")];
 
-/// Fails with the name of the first module that the kernel does not have. Changes nothing, but takes the kernel 10 ms.
+/// Fails with the name of the first missing kernel module. The test is a dry run that takes about 10 ms.
 pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {
     let chain = |name: &str, point| Step::AddChain(INET, name.into(), Some(Hook::nat(point, 0)));
     let rule = |chain: &str, rule| Step::AddRule(INET, chain.into(), rule);
@@ -32,7 +32,7 @@ pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {
             let message = format!("this kernel lacks the module {module}: install it, or use the iptables backend");
             Err(KernelError::new("use nftables", ENOENT, message))
         }
-        // The next transaction explains other errors.
+        // Ignore other errors: the real transaction reports them with more context.
         _ => Ok(()),
     }
 }

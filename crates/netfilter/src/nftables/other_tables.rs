@@ -1,5 +1,5 @@
-//! Accept rules in the chains of other nftables that drop forwarded packets. Those in the chains of iptables are in
-//! `iptables::accept`.
+//! Accept rules in other programs' nftables chains that drop forwarded packets by default. For the chains of iptables,
+//! see `iptables_accept`.
 
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
@@ -15,7 +15,7 @@ use crate::wire::{
 /// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
-/// Asks whether firewalld has its table.
+/// The request for firewalld's table, which exists while firewalld runs with its nftables backend.
 pub(crate) const ASK_FIREWALLD: Question<'static> = Question::Table(FIREWALLD);
 
 /// A base chain of another program for forwarded packets.
@@ -23,12 +23,12 @@ pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The chains of its table for the packets that the host sends.
+    /// The output chains of the same table, which show whether the table is a kill switch.
     outputs: Vec<ListedChain>,
 }
 
 impl ForwardChain {
-    /// The chains of all other programs.
+    /// Lists the forward chains of all tables except cnm's.
     pub(crate) fn list(nft: &mut Nft) -> Result<Vec<Self>, KernelError> {
         let chains = nft.chains(None)?;
         let of_hook = |hook: Hook| chains.iter().filter(move |chain| chain.has_hook(hook));
@@ -42,13 +42,13 @@ impl ForwardChain {
         Ok(forwarding.collect())
     }
 
-    /// Lists its rules, and finds its default for the packets of a family.
+    /// Lists the chain's rules, and finds its default for the packets of a family.
     pub(crate) fn read(&self, nft: &mut Nft, family: Family) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
         read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
     }
 
-    /// Whether cnm adds no rules to its table. The host's settings say it. If they do not, it is true for a table that
-    /// also refuses the host's own packets by default, like the kill switch of a VPN. Never true for iptables.
+    /// Whether cnm must keep its rules out of the chain's table. `allowedTables` and `forbiddenTables` decide first; an
+    /// unlisted table is left alone if it is a kill switch. Always false for iptables and firewalld.
     pub(crate) fn is_untouched(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         if !self.takes_rules() {
             return Ok(false);
@@ -70,15 +70,15 @@ impl ForwardChain {
         Ok(false)
     }
 
-    /// Whether this module is responsible for the chain.
+    /// Whether the chain can get native nftables rules from cnm: it belongs to neither iptables nor firewalld.
     ///
-    /// Newer versions of firewalld refuse rules of others. Our subnets are in one of its zones. Its second table,
-    /// `firewalld_policy_drop`, is meant to drop everything: during a reload, and in panic mode.
+    /// Newer versions of firewalld refuse foreign rules, so cnm uses a zone instead. firewalld's second table,
+    /// `firewalld_policy_drop`, is meant to drop everything during a reload and in panic mode.
     pub(crate) fn takes_rules(&self) -> bool {
         !self.table.name.starts_with(FIREWALLD.name) && !self.is_of_iptables()
     }
 
-    /// Whether it sees packets of a family.
+    /// Whether packets of a family pass the chain.
     pub(crate) fn sees(&self, family: Family) -> bool {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
@@ -105,7 +105,7 @@ fn read_chain(
 /// The number of a subnet's accept rules in a chain, if its published ports are closed.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// Returns one sentence for each chain whose accept rules differ, and the steps that correct them. This lists all
+/// Returns a message for each chain whose accept rules differ, and the steps that correct them. This lists all
 /// chains, so only the first ADD in a subnet does it.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
@@ -145,21 +145,22 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
             }
         }
     }
-    // The rule after which others are added may be one that is deleted.
+    // Add before deleting: the position of a new rule may refer to a rule that is deleted.
     Ok((differences, [additions, deletions].concat()))
 }
 
-/// The steps that create missing accept rules, move them to the default of their chain, and delete forbidden ones.
+/// Returns the steps that create missing accept rules, move misplaced rules to just before their chain's default, and
+/// delete forbidden rules.
 pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     plan(nft, accepts).map(|(_, steps)| steps)
 }
 
-/// One sentence for each chain whose accept rules differ.
+/// Returns a message for each chain whose accept rules differ.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     plan(nft, accepts).map(|(differences, _)| differences)
 }
 
-/// The steps that delete the accept rules. It does not read the host's settings, which may be invalid.
+/// Returns the steps that delete the accept rules. It does not read the host's settings, which may be invalid.
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
@@ -170,8 +171,8 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
     Ok(steps)
 }
 
-/// The rules from the subnet, to it, and redirected to it. A connection is only redirected to an endpoint if one of its
-/// ports is published.
+/// Returns the rules that accept packets from the subnet, responses to it, and, unless `acceptPublishedPorts` is false,
+/// new connections to it. `ct status dnat` stands for connections to published ports.
 fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
     let (mut from, mut to) = match &accept.device {

@@ -3,7 +3,7 @@
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, USERS, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Bridge of an overlay -> its chain, for packets from the bridge.
+/// Maps a bridge of an overlay to its chain, for packets from the bridge.
 static FROM: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static TO: Set = set("overlays", &[DataType::Ifname]);
@@ -18,7 +18,7 @@ pub(super) static BASE: Base = Base {
     },
 };
 
-/// Drops packets from the bridge to those of other overlays.
+/// Drops packets from an overlay's bridge to the bridges of other overlays.
 pub(super) static OVERLAY: ChainKind = ChainKind {
     prefix: "overlay",
     scope: Scope::Interface,

@@ -1,7 +1,7 @@
-//! Published ports in table `inet cnm`: the maps in which packets are looked up, and the rules that do it.
+//! Published ports in table `inet cnm`: the maps that hold the ports, and the fixed rules that look packets up in them.
 //!
-//! A packet costs the same however many ports are published. The maps contain data and not verdicts: if a chain uses a
-//! map of verdicts, the kernel looks at all its elements whenever one is added.
+//! The cost per packet does not depend on the number of ports. The maps hold data instead of verdicts, because the
+//! kernel validates all elements of a verdict map whenever an element is added.
 
 use model::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,23 +12,23 @@ use crate::nftables::definition::{Base, Chain, INET, set};
 use crate::nftables::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
 use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
-/// The label of connections that were sent to an address of the host. It is set before the destination is changed,
-/// because later rules cannot see the first destination. Labels with names are counted from 0, so 126 is not used.
+/// The conntrack label for connections that were sent to an address of the host. It is set before DNAT, because later
+/// rules do not see the original destination. Named labels are numbered from 0, so 126 is unlikely to collide.
 pub(super) const TO_HOST: u8 = 126;
 
-/// The sets of one family.
+/// The sets and maps for the published ports of one address family.
 #[derive(Debug)]
 pub(crate) struct PortMaps {
-    /// Protocol, host port and a number -> the attachment that has published the port. No packet is looked up here. The
-    /// elements of the other sets follow from these.
+    /// Maps protocol, host port and an index to the attachment that publishes the port. No rule uses this map; the
+    /// elements of the other sets are derived from it.
     pub(crate) published: Set,
-    /// Protocol and host port -> address and port of the endpoint.
+    /// Maps protocol and host port to address and port of the endpoint.
     pub(crate) ports: Set,
-    /// Address, protocol and port of the host -> address and port of the endpoint.
+    /// Maps address, protocol and port of the host to address and port of the endpoint.
     pub(crate) host_ports: Set,
-    /// As `ports`, for packets from one interface.
+    /// Like `ports`, for packets from one interface.
     pub(crate) interface_ports: Set,
-    /// As `host_ports`, for packets from one interface.
+    /// Like `host_ports`, for packets from one interface.
     pub(crate) interface_host_ports: Set,
     /// Interface, address, protocol and port of endpoints. Connections from their own network are masqueraded.
     pub(crate) hairpins: Set,
@@ -60,15 +60,15 @@ static V6: PortMaps = PortMaps {
     masqueraded: set("masqueraded6", &[Ifname, Ipv6, Protocol, Port]),
 };
 
-/// The tag of an attachment and a number -> a range of host ports that it has published. So DEL finds its ports without
-/// listing those of others.
+/// Maps an attachment's tag and an index to a range of host ports that the attachment publishes. With this map, DEL
+/// finds its ports without listing all ports of the host.
 pub(crate) static PUBLISHERS: Set = data_map("publishers", &[Mark, Mark, Mark, Mark, Mark], &[Mark, Protocol, Port]);
 
 pub(crate) const fn maps(family: Family) -> &'static PortMaps {
     if family.is_v6() { &V6 } else { &V4 }
 }
 
-/// The chain that changes the destination.
+/// The chain with the DNAT rules.
 const PUBLISH: &str = "publish";
 /// The chain with the rules of ports that have conditions.
 pub(crate) const CONDITIONAL: &str = "publish-conditional";
@@ -114,9 +114,9 @@ pub(crate) static BASE: Base = Base {
                 Hook::nat(HookPoint::Output, -99),
                 vec![jump("from the host to its own address")],
             ),
-            // Called before `postrouting`, because the first chain that masquerades a connection decides.
+            // Runs before `ipmasq-postrouting`, because only the first source NAT of a connection counts.
             Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade()),
-            // Called before all chains that redirect, because the first one that does is the last one that is called.
+            // Runs before all DNAT chains, because the kernel calls no further NAT chain after a redirection.
             Chain::with_hook(
                 "publish-loopback-prerouting",
                 Hook::nat(HookPoint::Prerouting, -102),
@@ -127,12 +127,12 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// The selectors of a key with an interface, an address, protocol and port.
+/// Returns the selectors of a key with an interface, an address, protocol and port.
 const fn endpoint(interface: Selector, family: Family) -> [Selector; 4] {
     [interface, Selector::daddr(family), Selector::L4PROTO, Selector::DPORT]
 }
 
-/// Changes the destination. The first match counts, so the most specific map is the first one.
+/// Returns the DNAT rules. The first match wins, so the most specific map comes first.
 fn redirect(family: Family) -> Vec<Rule> {
     const FROM_NETWORK: &str = "from another network of the container";
     let maps = maps(family);
@@ -152,8 +152,8 @@ fn redirect(family: Family) -> Vec<Rule> {
     rules
 }
 
-/// Leaves packets to other loopback addresses than 127.0.0.1 to programs of the host, for example to a resolver at
-/// 127.0.0.53. The kernel forwards none to `::1`.
+/// Returns the rule that exempts loopback addresses other than 127.0.0.1, so that a host service like the resolver at
+/// 127.0.0.53 stays reachable. `::1` is exempt, because the kernel cannot forward its packets.
 pub(super) fn keep_loopback(family: Family) -> Rule {
     let rule = if family.is_v6() {
         Rule::default().daddr(IpAddr::from(Ipv6Addr::LOCALHOST).into())
@@ -167,8 +167,8 @@ pub(super) fn keep_loopback(family: Family) -> Rule {
     rule.verdict(Verdict::Return).comment("other loopback addresses belong to programs of the host")
 }
 
-/// Masquerades connections that were sent to an address of the host. Connections to the endpoint's own address, and
-/// those that other programs redirect (Kubernetes services, for example), stay as they are.
+/// Returns the rules that masquerade hairpin and `masqAll` connections to published ports. They do not affect
+/// connections to the endpoint's own address, or connections that other programs redirect, such as Kubernetes services.
 fn masquerade() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
@@ -196,10 +196,11 @@ fn masquerade() -> Vec<Rule> {
 /// The index of `lo` in every network namespace.
 const LO: u32 = 1;
 
-/// Drops the packets that a rule matches by a loopback address, if they are from another interface. The kernel checks
-/// such addresses only after the destination was changed, and not at all with `route_localnet`.
+/// Completes a rule that matches a loopback address, so that it drops packets that did not arrive on `lo`. The kernel's
+/// own check comes only after DNAT, and `route_localnet` disables it.
 ///
-/// One rule in the prerouting hook would do, but cost each forwarded packet 2 % more CPU time.
+/// A single filter rule in the prerouting hook would be simpler, but would cost each forwarded packet 2 % more CPU
+/// time.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }

@@ -1,5 +1,5 @@
-//! What the reference plugins (containernetworking/plugins) have left in nf_tables for an attachment. After an upgrade
-//! in place our DEL deletes it. Their iptables rules are in the module `iptables`.
+//! Finds and deletes the nftables rules of the reference plugins (containernetworking/plugins), for containers that
+//! were started before cnm replaced these plugins. The module `iptables` handles their iptables rules.
 
 use std::collections::HashSet;
 
@@ -7,12 +7,13 @@ use model::{KernelError, Owner, OwnerTag};
 
 use crate::wire::{Answer, ListedRule, Nft, Question, Step, Table, TableFamily};
 
-/// `bridge` with `ipMasqBackend: nftables`: a rule for each address, with the owner in the comment.
+/// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment names the
+/// owner.
 const MASQUERADE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };
 const MASQUERADE_CHAIN: &str = "masq_checks";
-/// `bridge` with `macspoofchk`.
+/// The table of the reference `bridge` with `macspoofchk`.
 const SPOOF_CHECK: Table = Table { family: TableFamily::Bridge, name: "nat" };
-/// `portmap` with `backend: nftables`.
+/// The tables of the reference `portmap` with `backend: nftables`.
 const PORTS: [Table; 2] = [
     Table { family: TableFamily::Ipv4, name: "cni_hostport" },
     Table { family: TableFamily::Ipv6, name: "cni_hostport" },
@@ -20,7 +21,7 @@ const PORTS: [Table; 2] = [
 /// The chains of [`PORTS`] in which the comment of a rule is the container id.
 const PORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
-/// The steps that delete the rules of a chain that `select` selects by their comment.
+/// Returns the steps that delete the rules of a chain that `select` selects by their comment.
 fn delete_rules(
     nft: &mut Nft,
     table: Table,
@@ -31,13 +32,13 @@ fn delete_rules(
     Ok(rules.map(|ListedRule { chain, handle, .. }| Step::DeleteRule(table, chain, handle)).collect())
 }
 
-/// Handles are never used again, so no other rule can be deleted. If the reference plugin deletes the same rules now,
-/// this fails, and the runtime calls DEL again.
+/// Commits deletions without checking the generation. That is safe, because the kernel never reuses a rule's handle. If
+/// the reference plugin deletes the same rules concurrently, the commit fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     steps.chunks(256).try_for_each(|some| nft.commit(some))
 }
 
-/// The steps that delete an attachment's masquerading.
+/// Returns the steps that delete an attachment's masquerading.
 fn masquerading(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     let tag = owner.tag();
     delete_rules(nft, MASQUERADE, MASQUERADE_CHAIN, |comment| OwnerTag::read(comment).as_ref() == Some(&tag))
@@ -75,8 +76,8 @@ pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<Owner
     commit(nft, &steps)
 }
 
-/// The steps that delete a container's published ports. The rules do not name a network: the reference plugin, too,
-/// deletes the ports of all networks.
+/// Returns the steps that delete a container's published ports. The rules do not name a network: the reference plugin,
+/// too, deletes the ports of all networks.
 fn ports(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     let answers = nft.ask(&PORTS.map(Question::Table))?.answers;
     let mut steps = Vec::new();

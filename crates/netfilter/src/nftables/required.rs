@@ -1,5 +1,5 @@
-//! Which objects of our tables an intent needs. A new firewall feature is a module that describes them, and its lines
-//! here.
+//! Maps intents to the objects that they need in cnm's tables. A new firewall feature gets a module that describes its
+//! objects, and entries in [`BASES`], [`KINDS`] and [`Required::of`].
 
 use std::ptr;
 
@@ -14,7 +14,7 @@ use crate::nftables::{
 };
 use crate::wire::{Element, Set};
 
-/// All bases.
+/// The base chains and sets of the firewall features.
 pub(super) static BASES: [&Base; 14] = [
     &masquerade::BASE,
     &isolation::BASE,
@@ -58,7 +58,7 @@ pub(super) static KINDS: [&ChainKind; 19] = [
 /// The sets whose elements belong to endpoints.
 pub(crate) const ENDPOINT_SETS: [&Set; 2] = spoof_check::SETS;
 
-/// The elements that belong to the endpoint.
+/// Returns the elements that belong to the endpoint.
 pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     let elements = intents.iter().filter_map(|intent| match intent {
         Intent::SpoofCheck { port, mac } => Some(spoof_check::elements(owner, port, *mac)),
@@ -67,18 +67,18 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
     elements.flatten().collect()
 }
 
-/// The objects that must exist for some intents.
+/// The objects that must exist for the given intents.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Required {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// Users of the chains, and elements that belong to the endpoint.
+    /// The elements that record the chains' owners, and the endpoint's own elements.
     pub(crate) elements: Vec<Element>,
 }
 
 impl Required {
-    /// What `owner` needs for `intents`. Published ports and the senders of VXLAN packets are not included: modules of
-    /// their own install them.
+    /// Returns the objects that `owner` needs for `intents`, except published ports and VXLAN senders, which have their
+    /// own modules.
     pub(crate) fn of(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -124,33 +124,34 @@ impl Required {
         self.bases.is_empty() && self.elements.is_empty()
     }
 
-    /// The accept rules that must exist in the chains of other programs.
+    /// Returns the accept rules that must exist in the chains of other programs.
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
         forwarding::accepts(&self.chains)
     }
 
-    /// Removes the chains that record accept rules, and their users.
+    /// Removes the chains that record accept rules, and their owners.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| forwarding::accept_of(chain).is_some()) {
             self.elements.retain(|user| user.target() != Some(&record.name()));
         }
     }
 
-    /// Removes the rule that needs nftables for bridges. Returns whether there was one.
+    /// Removes the rule against router advertisements, which needs nftables for bridges. Returns whether it was
+    /// required.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
         self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
         self.bases.len() < count
     }
 
-    /// Some bases, and those that they need.
+    /// Returns the given bases together with their dependencies.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
         required
     }
 
-    /// Adds a base, and those that it needs.
+    /// Adds a base and its dependencies.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
             self.add_base(&forward_filter::BASE);
@@ -163,7 +164,7 @@ impl Required {
         }
     }
 
-    /// The filter of the subnets that iptables masquerades.
+    /// Returns the objects that add the subnets that iptables masquerades to cnm's forward filter.
     pub(crate) fn filter_beside_iptables(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -187,14 +188,14 @@ impl Required {
         }
     }
 
-    /// The host accepts the network's packets as with the plugin `firewall`, and the gateway mode limits connections.
+    /// Adds the chains for a gateway mode: a record for accept rules, and a chain that limits inbound connections.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &forwarding::ACCEPT } else { &forwarding::ACCEPT_ALL };
         self.share(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
-            // Its rules use the sets of published ports.
+            // The rules of these gateway modes use the sets of published ports.
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {
@@ -202,7 +203,7 @@ impl Required {
         }
     }
 
-    /// What an attachment with the backend iptables needs in nf_tables.
+    /// Returns the objects that an attachment with the iptables backend needs in cnm's table.
     pub(crate) fn beside_iptables(owner: &Owner, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
         required.add_forwarding_chains(owner, forwarding, forwarding::chains_beside_iptables(forwarding));

@@ -1,4 +1,4 @@
-//! IPv6 router advertisements of endpoints ([`Intent::DropRouterAdvertisements`](model::Intent)).
+//! Drops the IPv6 router advertisements of containers ([`Intent::DropRouterAdvertisements`](model::Intent)).
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{Hook, Operator, Rule, Selector, Verdict};

@@ -1,7 +1,7 @@
 //! Creates, compares and deletes the objects that features describe.
 //!
-//! Every change is one transaction. It is planned from one look, and sent with the generation of that look, so the
-//! kernel refuses it if another program has changed something meanwhile.
+//! Every change is one transaction. It is planned from a snapshot and carries the snapshot's generation, so the kernel
+//! refuses it if another program has changed the ruleset meanwhile.
 
 use std::collections::HashSet;
 
@@ -18,12 +18,12 @@ use crate::wire::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Ta
 /// Selects elements by the tag in their comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
-/// Which of the required objects exist.
+/// The state of the required objects in the kernel, at one generation.
 pub(super) struct Seen {
     pub(super) generation: u32,
     bases: Vec<(&'static Base, Vec<SeenChain>)>,
     chains: Vec<SeenChain>,
-    /// The elements of the chains and the required elements, each with what the kernel has for its key.
+    /// Each required element, paired with the element that the kernel has for the same key.
     pub(super) elements: Vec<(Element, Option<Element>)>,
     /// The answers to the questions of the caller.
     pub(super) answers: Vec<Answer>,
@@ -31,11 +31,12 @@ pub(super) struct Seen {
 
 struct SeenChain {
     wanted: Chain,
-    /// The number of its rules, and of the rules and elements that jump to it. `None` if it does not exist.
+    /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
+    /// exist.
     uses: Option<u32>,
 }
 
-/// Looks for the required objects, and asks the caller's `questions`, in one send.
+/// Looks for the required objects, and sends the caller's `questions`, in one send.
 pub(super) fn look_up(nft: &mut Nft, required: &Required, questions: &[Question<'_>]) -> Result<Seen, KernelError> {
     let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
@@ -65,7 +66,7 @@ impl Seen {
         self.bases.iter().flat_map(|(_, chains)| chains).chain(&self.chains)
     }
 
-    /// The steps that create missing chains, and missing rules of chains.
+    /// Returns the steps that create missing chains, and missing rules of chains.
     pub(super) fn create_chains(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let mut steps = Vec::new();
         for (base, chains) in &self.bases {
@@ -83,10 +84,10 @@ impl Seen {
         Ok(steps)
     }
 
-    /// The steps that create a chain, or write its rules again if there are too few.
+    /// Returns the steps that create a chain, or write its rules again if there are too few.
     ///
-    /// ADD does not list the rules: it subtracts the jumps to the chain from the kernel's count of its uses. It does
-    /// not see the jumps of other networks, so it may miss that rules were deleted. CHECK lists the rules.
+    /// To save time, ADD does not list the rules, but subtracts the known jumps from the chain's use count. Other
+    /// networks' jumps inflate that count, so ADD may miss deleted rules. CHECK lists the rules.
     fn complete(&self, nft: &mut Nft, chain: &SeenChain) -> Result<Vec<Step>, KernelError> {
         let SeenChain { wanted, uses: Some(uses) } = chain else { return Ok(chain.wanted.create().collect()) };
         if *uses as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
@@ -98,7 +99,7 @@ impl Seen {
         Ok(delete.chain(wanted.add_rules()).collect())
     }
 
-    /// How many of the required rules, and of the elements seen, jump to a chain.
+    /// Counts the required rules and the existing elements that jump to a chain.
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));
@@ -106,7 +107,7 @@ impl Seen {
         rules.count() + elements.filter(|target| *target == name).count()
     }
 
-    /// One sentence for each chain that is missing or has too few rules.
+    /// Returns a message for each chain that is missing or has too few rules.
     pub(super) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
         for SeenChain { wanted: Chain { table, name, rules, .. }, uses } in self.all_chains() {
@@ -120,14 +121,14 @@ impl Seen {
     }
 }
 
-/// One sentence if some rules of a chain are missing.
+/// Returns a message if some rules of a chain are missing.
 pub(super) fn compare_rules(
     nft: &mut Nft,
     table: Table,
     chain: &str,
     rules: &[Rule],
 ) -> Result<Option<String>, KernelError> {
-    // Each of our rules has a comment. The administrator may have added others.
+    // Identify cnm's rules by their comments, and ignore rules that the administrator has added.
     let mut comments: Vec<String> = nft.rules(table, chain)?.into_iter().map(|rule| rule.comment).collect();
     for rule in rules {
         let Some(index) = comments.iter().position(|comment| *comment == rule.comment) else {
@@ -141,14 +142,14 @@ pub(super) fn compare_rules(
 /// Plans more steps for a transaction, from the answers to the caller's questions.
 pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Answer]) -> Result<Vec<Step>, KernelError>;
 
-/// What [`install`] has found before its changes.
+/// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Installed {
-    /// A shared chain was missing.
+    /// Whether a shared chain was missing.
     pub(crate) has_new_chains: bool,
-    /// A user of a shared chain was missing.
+    /// Whether the element for an owner of a shared chain was missing.
     pub(crate) has_new_users: bool,
-    /// A user of a shared chain was [loaded](users::is_loaded).
+    /// Whether the element for an owner came from a [saved ruleset](users::is_loaded).
     pub(crate) had_loaded_users: bool,
 }
 
@@ -169,7 +170,7 @@ pub(crate) fn install(
             installed.has_new_users |= existing.is_none();
             installed.had_loaded_users |= existing.as_ref().is_some_and(users::is_loaded);
         }
-        // The chains of other programs in the file may be newer than the accept rules in them.
+        // A saved ruleset may contain other programs' chains without current accept rules, so check all subnets.
         if installed.had_loaded_users {
             new.clone_from(&required.chains);
         }
@@ -185,7 +186,7 @@ pub(crate) fn install(
     Ok(installed)
 }
 
-/// The steps that create an element, or replace it. `steps` come before them.
+/// Returns the steps that create or replace an element. `steps` are the earlier steps of the same transaction.
 fn plan_element(
     nft: &mut Nft,
     wanted: Element,
@@ -194,7 +195,8 @@ fn plan_element(
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
-        // A range without a chain has no owner. DEL of version 0.2.0 leaves it behind.
+        // COMPAT(0.2.0): its DEL leaves such ranges in the set. They have no owner, so overlapping ranges can be
+        // replaced.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -208,25 +210,26 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // The comment of a user changes when ADD has completed a network of 6580995 or 1d1cf5d.
+        // COMPAT(0.1.0-beta): compare the comment, too. ADD must replace a comment that marks the network as outdated.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !users::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
-        // It belongs to a shared chain, so another network needs it.
+        // The existing element belongs to another shared chain, which another network may need.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
 }
 
-/// Whether two elements have the same range and verdict. The kernel may answer with any range that has the key.
+/// Whether two elements have the same range and verdict. A request for a key may return any range that contains the
+/// key.
 fn is_same(one: &Element, other: &Element) -> bool {
     (&one.key, &one.end, &one.verdict) == (&other.key, &other.end, &other.verdict)
 }
 
-/// One sentence for each required object that is missing or different.
+/// Returns a message for each required object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, required: &Required) -> Result<Vec<String>, KernelError> {
     let seen = look_up(nft, required, &[])?;
     let mut differences = seen.compare_chains(nft)?;
@@ -256,7 +259,7 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     let tag = owner.tag();
     let is_own = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // The configuration or the MAC address may have changed since ADD, but not the name of the port.
+        // The configuration or the MAC address may have changed since ADD, but the name of the bridge port has not.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let questions: Vec<Question<'_>> = std::iter::once(&port).chain(&elements).map(Question::Element).collect();
@@ -272,7 +275,7 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     delete_elements(nft, &ENDPOINT_SETS, &is_own)
 }
 
-/// Plans to delete the accept rules of some subnets in iptables.
+/// Plans to delete the accept rules of the given subnets in iptables.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// Deletes the elements of `network`'s endpoints that are not `valid`, and shared chains that no network uses.
@@ -304,7 +307,7 @@ fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Res
     Ok(())
 }
 
-/// Deletes the selected elements of some sets.
+/// Deletes the selected elements of the given sets.
 pub(crate) fn delete_elements(nft: &mut Nft, sets: &[&'static Set], select: Select<'_>) -> Result<(), KernelError> {
     let mut elements = nft.elements(sets)?;
     elements.retain(|element| is_of(element, select));
@@ -316,7 +319,7 @@ pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
     OwnerTag::read(&element.comment).is_some_and(|tag| select(&tag))
 }
 
-/// Deletes those of the elements that still exist and belong to a selected owner.
+/// Deletes the given elements, if they still exist and belong to a selected owner.
 fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
     for chunk in elements.chunks(MAX_STEPS) {
         let questions: Vec<Question<'_>> = chunk.iter().map(Question::Element).collect();
@@ -329,7 +332,7 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
     Ok(())
 }
 
-/// Deletes the selected users of shared chains, and each chain without other users.
+/// Removes the selected owners from their shared chains, and deletes each chain that has no owner left.
 pub(crate) fn delete_users(
     nft: &mut Nft,
     select: Select<'_>,
@@ -338,7 +341,7 @@ pub(crate) fn delete_users(
     delete_user_elements(nft, &|user| is_of(user, select), delete_accepts)
 }
 
-/// Like [`delete_users`], for elements of [`USERS`] that are selected by more than their tag.
+/// Like [`delete_users`], but `select` sees the whole element of [`USERS`], not only its tag.
 pub(crate) fn delete_user_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
@@ -360,14 +363,14 @@ pub(crate) fn delete_user_elements(
     Ok(())
 }
 
-/// Those of the chains that have no user. The kernel's count of their uses does not tell, because it includes
-/// rules, and the administrator may have added or deleted some.
+/// Returns the shared chains among `names` that have no owner. The kernel's use count cannot show this: it includes the
+/// chain's rules, which the administrator may have changed.
 fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, users: &[Element]) -> Vec<SharedChain> {
     let used: HashSet<&str> = users.iter().filter_map(Element::target).collect();
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
-/// The steps that delete users, and unused chains with everything that belongs to them.
+/// Returns the steps that delete owner elements, and unused chains with their elements and accept rules.
 fn plan_deletion(
     nft: &mut Nft,
     users: Vec<Element>,

@@ -1,4 +1,4 @@
-//! Frames with a forged source address ([`Intent::SpoofCheck`](model::Intent)).
+//! Drops frames with a forged source MAC address: `macspoofchk` ([`Intent::SpoofCheck`](model::Intent)).
 
 use model::{Mac, Owner};
 
@@ -41,7 +41,7 @@ pub(super) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
     [Element { comment: owner.comment(), ..Element::new(&SOURCES, source) }, port_element(owner, port)]
 }
 
-/// The element that every checked port has, whatever its address.
+/// Returns the element that enables the check for a bridge port. It does not depend on the MAC address.
 pub(super) fn port_element(owner: &Owner, port: &str) -> Element {
     Element { comment: owner.comment(), ..Element::new(&PORTS, Key::default().ifname(port)) }
 }

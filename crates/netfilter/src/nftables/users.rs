@@ -1,7 +1,7 @@
-//! Who uses the objects of our tables, and which users of shared chains were loaded from a file.
+//! Lists the owners of the objects in cnm's tables, and finds stale owners that come from a saved ruleset.
 //!
-//! The elements of [`USERS`] have the [writer's mark](Element::has_writer_mark). One without it was written by nft(8),
-//! or by a version before 0.3.0.
+//! cnm gives each element of [`USERS`] the [writer mark](Element::has_writer_mark). An element without the mark was
+//! loaded by nft(8), or written by a version before 0.3.0.
 
 use std::ptr;
 
@@ -15,10 +15,10 @@ use crate::nftables::vxlan::OVERLAYS;
 use crate::nftables::{forwarding, masquerade};
 use crate::wire::{Element, Nft};
 
-/// The users of shared chains, overlays and checks of MAC addresses.
+/// Lists the owners of shared chains, overlays and `macspoofchk` elements.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let of_chain = |user: &Element| {
-        // The chain of an outdated layout has another name.
+        // The chain names of an outdated layout cannot be parsed, so interface and subnet may be unknown.
         let (device, subnet) = chain_of(user).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&user.comment, &device, subnet.map(|subnet| subnet.addr()))
     };
@@ -33,13 +33,13 @@ fn chain_of(user: &Element) -> Option<SharedChain> {
     SharedChain::parse(user.target()?, &KINDS)
 }
 
-/// Whether a user was loaded from a file, or written by a version before 0.3.0.
+/// Whether an owner element was loaded from a saved ruleset, or written by a version before 0.3.0.
 pub(crate) fn is_loaded(user: &Element) -> bool {
     user.set.name == USERS.name && !user.has_writer_mark
 }
 
-/// The users of the owner and its network whose chains contradict the intents of its plugin. The network had other
-/// options or another subnet when they were [saved to a file](is_loaded), or `acceptPublishedPorts` has changed.
+/// Returns the owner elements of an endpoint and its network whose chains contradict the intents. This happens if a
+/// [saved ruleset](is_loaded) has the network's earlier options or subnet, or if `acceptPublishedPorts` has changed.
 pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     let tags = [OwnerTag::shared(&owner.network), owner.tag()];
     let required = Required::of(owner, intents).elements;
@@ -51,8 +51,8 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
     users
 }
 
-/// Whether the plugin with this intent decides about a user's chain, which it does not require. The network's other
-/// plugins have chains, too, and so have its other subnets.
+/// Whether `intent` proves that a chain is stale, given that the current plugin does not require the chain. The chain
+/// could also belong to another plugin or another subnet of the network.
 fn contradicts(user: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(user) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));

@@ -1,7 +1,7 @@
-//! The chains and sets by which VXLAN packets are accepted for an overlay: from its hosts only.
+//! The chains and sets that accept an overlay's VXLAN packets only from the overlay's hosts.
 //!
-//! The network identifier is compared by a rule. It is not part of a key: nft(8) has no type for it, and versions
-//! before 1.0.6 abort if a key has such a part.
+//! A rule compares the VNI. The VNI cannot be part of a look-up key: nft(8) has no type for it, and versions before
+//! 1.0.6 abort on such a key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use model::{ControlPlane, Family, KernelError};
 use crate::nftables::definition::{Base, Chain, INET, set};
 use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
 
-/// The number of the transport protocol.
+/// `IPPROTO_UDP`.
 const UDP: u8 = 17;
 
-/// The overlays of this host, by UDP port and VXLAN network identifier. No packet is looked up here.
+/// Records this host's overlays by UDP port and VNI. No rule uses this set.
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
 /// The chain with a rule for each overlay, which jumps to the overlay's chain.
@@ -32,7 +32,7 @@ pub(super) static BASE: Base = Base {
     },
 };
 
-/// An overlay, as its packets name it.
+/// The fields of a VXLAN packet that identify its overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Overlay {
     /// UDP port.
@@ -41,20 +41,20 @@ pub(super) struct Overlay {
     pub(super) vni: u32,
 }
 
-/// The sets of one overlay.
+/// The sets with the allowed senders of one overlay.
 #[derive(Debug)]
 pub(super) struct Senders {
     pub(super) hosts4: Set,
     pub(super) hosts6: Set,
-    /// Interfaces behind which every host may send, because the overlay finds its hosts by multicast, or because its
-    /// control plane has not found them yet.
+    /// The interfaces on which any host may send: the overlay uses multicast, or its control plane has not found the
+    /// hosts yet.
     pub(super) devices: Set,
-    /// The interface with the IPv6 address of the tunnels.
+    /// The underlay interface, on which IPv6 packets from known hosts skip the reverse path check.
     pub(super) underlays6: Set,
 }
 
 impl Senders {
-    /// Elements refer to their set as long as the program runs, so each overlay's sets are created once.
+    /// Returns the sets of an overlay. Elements need `'static` sets, so the definitions are leaked, once per overlay.
     pub(super) fn of(overlay: Overlay) -> &'static Self {
         static ALL: Mutex<BTreeMap<Overlay, &'static Senders>> = Mutex::new(BTreeMap::new());
         let new = || {
@@ -87,8 +87,8 @@ impl Overlay {
         let from_host = |family, set| Rule::default().family(family).lookup(&[Selector::saddr(family)], set);
         let accepted = [
             (from_host(Family::V4, hosts4).by_reverse_path(), "from a host of the overlay"),
-            // The kernel allocates memory for each look-up of an IPv6 route, which would cost a tenth of the
-            // throughput.
+            // Skip the reverse path check on the usual interface: the kernel allocates memory for each IPv6 route
+            // look-up, which would cost a tenth of the throughput.
             (
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
                 "from a host of the overlay, by the usual interface",
@@ -109,15 +109,15 @@ impl Overlay {
         Chain { table: INET, name: format!("vxlan-{}-{}", self.port, self.vni), hook: None, rules }
     }
 
-    /// The rule of [`JUMPS`] for this overlay.
+    /// Returns the rule of [`JUMPS`] for this overlay.
     pub(super) fn jump(self) -> Rule {
         let port = Rule::default().l4proto(UDP).is(Selector::DPORT, self.port.to_be_bytes());
-        // The byte behind the identifier is reserved. The kernel drops VXLAN packets in which it is not 0.
+        // The byte after the VNI is reserved. The kernel drops VXLAN packets in which it is not 0.
         let rule = port.is(Selector::VNI, (self.vni << 8).to_be_bytes());
         rule.verdict(Verdict::Jump(self.chain().name)).comment(&format!("vni {}", self.vni))
     }
 
-    /// The steps that create the sets, the chain and the rule that jumps to it, or write the rules again.
+    /// Returns the steps that create the sets, the chain and the rule that jumps to it, or write the rules again.
     pub(super) fn create(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let chain = self.chain();
         let mut steps: Vec<Step> = Senders::of(self).sets().map(Step::AddSet).into();
@@ -129,13 +129,13 @@ impl Overlay {
         Ok(steps)
     }
 
-    /// The element in [`OVERLAYS`].
+    /// Returns the element that registers the overlay in [`OVERLAYS`].
     pub(super) fn registration(self, comment: String) -> Element {
         let key = Key::default().bytes(&self.port.to_be_bytes()).bytes(&self.vni.to_ne_bytes());
         Element { comment, ..Element::new(&OVERLAYS, key) }
     }
 
-    /// The overlay of an element in [`OVERLAYS`].
+    /// Returns the overlay of an element in [`OVERLAYS`].
     pub(super) fn of(registration: &Element) -> Option<Self> {
         let [a, b, _, _, vni @ ..] = &registration.key[..] else { return None };
         Some(Self { port: u16::from_be_bytes([*a, *b]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
@@ -148,7 +148,7 @@ impl Overlay {
         hosts.iter().map(element).collect()
     }
 
-    /// The error if another network has the overlay.
+    /// Returns the error for a VNI and port that another network already uses.
     pub(super) fn conflict(self, found: &Element) -> KernelError {
         let Self { port, vni } = self;
         let message = format!("vni {vni} at this port belongs to {}; choose another vni on all hosts", found.comment);
@@ -156,7 +156,8 @@ impl Overlay {
     }
 }
 
-/// The text whose hash is in the comment of a dynamic overlay's element in [`OVERLAYS`].
+/// Returns the string that identifies a control plane. Its hash is stored in the comment of the overlay's element in
+/// [`OVERLAYS`].
 pub(super) const fn mark_of(control_plane: ControlPlane) -> &'static str {
     match control_plane {
         ControlPlane::OverlayAgent => "overlay-agent",

@@ -1,7 +1,7 @@
 //! Creates and deletes the overlays of a network ([`Intent::Vxlan`]), and keeps the lists of their senders.
 //!
-//! An overlay may have more senders than ADD can look up one by one. So the comment of its element in [`OVERLAYS`] has
-//! a hash of them: if it is right, all elements exist.
+//! An overlay may have too many senders for ADD to look up each one. So the comment of its element in [`OVERLAYS`]
+//! contains a hash of the senders. If the hash matches, ADD assumes that all their elements exist.
 //!
 //! If a control plane finds the hosts ([`VxlanSenders::Dynamic`]), ADD creates the chain, and `overlay-agent` keeps the
 //! list of hosts ([`set_hosts`]).
@@ -18,7 +18,7 @@ use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
 use crate::wire::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
 
-/// What must exist for an overlay.
+/// The set elements that an overlay requires.
 struct Wanted {
     overlay: Overlay,
     /// The element in [`OVERLAYS`].
@@ -56,7 +56,7 @@ impl Wanted {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// The overlays in some intents.
+    /// Returns the overlays in the given intents.
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -64,7 +64,8 @@ impl Wanted {
         })
     }
 
-    /// The generation, and the steps that create what is missing. The registration is the last one.
+    /// Returns the generation, and the steps that create the overlay's missing objects. The registration is the last
+    /// step, so that it exists only if everything else does.
     fn plan(&self, nft: &mut Nft, network: &str) -> Result<(u32, Vec<Step>), KernelError> {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
@@ -72,7 +73,7 @@ impl Wanted {
         let mut seen = look_up(nft, &required, &[Question::Chain(INET, &chain.name)])?;
         let mut steps = seen.create_chains(nft)?;
         let found = seen.elements.pop().and_then(|(_, found)| found);
-        // Its rules, and the one that jumps to it.
+        // The use count of a complete chain is the number of its rules, plus one jump.
         let uses = seen.answers.first().and_then(Answer::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
 
@@ -103,7 +104,7 @@ fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, mark_of(control_plane))
 }
 
-/// The VXLAN network identifiers of the overlays with another control plane than `overlay-agent`.
+/// Returns the VNIs of the overlays whose control plane is not `overlay-agent`, such as EVPN.
 pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelError> {
     let other = OwnerTag::short_hash(mark_of(ControlPlane::Evpn));
     let overlays = nft.elements(&[&OVERLAYS])?;
@@ -111,7 +112,7 @@ pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelE
     Ok(others.filter_map(Overlay::of).map(|overlay| overlay.vni).collect())
 }
 
-/// Creates what is missing for the overlays in some intents, and deletes hosts that have left them.
+/// Creates the missing rules for the overlays in `intents`, and deletes the hosts that have left these overlays.
 pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<(), KernelError> {
     for wanted in Wanted::of(network, intents) {
         let mut is_complete = false;
@@ -127,7 +128,7 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
     Ok(())
 }
 
-/// The steps that add missing senders, then delete those that are not in the list.
+/// Returns the steps that add missing senders, then delete stale senders.
 fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     fn place(element: &Element) -> (&str, &[u8]) {
         (element.set.name, &element.key)
@@ -139,8 +140,7 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
-/// Accepts the packets of a dynamic overlay from these hosts only. Other overlays, and those that DEL has deleted, are
-/// not changed.
+/// Accepts a dynamic overlay's packets only from `hosts`. Does nothing if the overlay is static or has been deleted.
 ///
 /// No lock is needed: each transaction writes the overlay's element in [`OVERLAYS`] again, so the kernel refuses it
 /// after a DEL.
@@ -180,7 +180,7 @@ pub(crate) fn set_hosts(
     Ok(())
 }
 
-/// One sentence for each object that is missing or different.
+/// Returns a message for each object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for wanted in Wanted::of(network, intents) {

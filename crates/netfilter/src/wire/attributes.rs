@@ -1,5 +1,5 @@
-//! The attributes of messages, with the names that they have in the kernel (`linux/netfilter/nf_tables.h`). A match has
-//! those of a target.
+//! The netlink attributes of nf_tables, with the kernel's names (`linux/netfilter/nf_tables.h`). `NFTA_TARGET_*` also
+//! serves for `NFTA_MATCH_*`, which has the same numbers.
 
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 pub(crate) const NFTA_HOOK_HOOKNUM: u16 = 1;

@@ -1,7 +1,7 @@
-//! The long lists of the host's nf_tables, kept for as long as their generation lasts.
+//! Caches the lists of chains and set elements until the generation of nf_tables changes.
 //!
-//! Only processes that handle many containers switch it on. Elements that packets add do not change the generation, so
-//! dynamic sets must not be listed by them.
+//! Only processes that handle many containers enable the cache. They must not list dynamic sets, because an element
+//! that a packet adds does not change the generation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,8 +21,8 @@ pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
 /// The tasks that were done in a generation, by their names.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
-/// Makes each [`HostFirewall`](crate::HostFirewall) of this process list sets and chains only if nf_tables has changed.
-/// All of them must be in the same network namespace.
+/// Makes each [`HostFirewall`](crate::HostFirewall) of this process reuse the lists of sets and chains until nf_tables
+/// changes. The process must use the firewall of only one network namespace.
 pub fn cache_lists() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -45,7 +45,7 @@ impl<K: PartialEq, T> Cache<K, T> {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// The list of `key`. Calls `list` if it is from another generation than the current one.
+    /// Returns the cached list for `key`. Calls `list` if the cache has no entry from this `generation`.
     pub(crate) fn get(
         &self,
         key: K,

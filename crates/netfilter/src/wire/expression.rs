@@ -7,11 +7,11 @@ use crate::wire::attributes::*;
 use crate::wire::object::Verdict;
 use crate::wire::set::{Set, Value};
 
-/// The first register of 16 bytes. Every value is loaded there.
+/// `NFT_REG_1`, the first 16-byte register. Rules load their values into it.
 pub(crate) const FIRST: u32 = 1;
 
-/// The register that begins `offset` bytes behind the first one. Registers of 16 bytes have the numbers 1 to 4, those
-/// of 4 bytes count from 8.
+/// Returns the register that begins `offset` bytes after the start of the first register. The 16-byte registers have
+/// the numbers 1 to 4, and the 4-byte registers count from 8.
 pub(crate) const fn register(offset: usize) -> u32 {
     (if offset.is_multiple_of(16) { FIRST as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
@@ -42,7 +42,7 @@ pub(crate) enum Selector {
     CtOriginal(u32),
     /// Bytes of a header.
     Payload {
-        /// `NFT_PAYLOAD_*_HEADER`: 0 link, 1 network, 2 transport.
+        /// The header from whose start `offset` counts: `NFT_PAYLOAD_*_HEADER`.
         base: u32,
         offset: u32,
         length: u32,
@@ -74,8 +74,8 @@ impl Selector {
     /// The destination port of TCP, UDP and SCTP.
     pub(crate) const DPORT: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 2, length: 2 };
     pub(crate) const TCP_FLAGS: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 13, length: 1 };
-    /// The VNI of a VXLAN packet and the reserved byte after it, `@th,96,32`: behind the 8 bytes of the UDP header and
-    /// 4 of the VXLAN header.
+    /// The VNI of a VXLAN packet and the following reserved byte (`@th,96,32`). They come after the 8 bytes of the UDP
+    /// header and 4 bytes of the VXLAN header.
     pub(crate) const VNI: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 12, length: 4 };
 
     /// `ip saddr` or `ip6 saddr`.
@@ -94,21 +94,21 @@ impl Selector {
 /// `NFT_NAT_DNAT`
 const DNAT: u32 = 1;
 
-/// One instruction of a rule. The comparisons and look-ups end the rule if they fail.
+/// One instruction of a rule. If a comparison or a look-up fails, the kernel skips the rest of the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Expression {
     /// Loads a value into a register.
     Load(Selector, u32),
-    /// Loads an answer of the routing table: `NFT_FIB_RESULT_*`, for `NFTA_FIB_F_*`.
+    /// Loads the result of a route look-up. `result` is `NFT_FIB_RESULT_*`, and `flags` are `NFTA_FIB_F_*`.
     Fib {
         result: u32,
         flags: u32,
     },
-    /// Changes a number of this many bytes in the first register from the host's byte order to that of the network.
+    /// Converts the number in the first register to network byte order. The field is the number's size in bytes.
     ToNetworkOrder(u32),
     /// Loads the largest MSS that fits into the routes to both ends: `rt mtu`.
     RouteMss,
-    /// Lowers the MSS that a TCP packet announces to the first register.
+    /// Lowers the MSS option of a TCP packet to the value in the first register.
     LowerMss,
     /// Replaces the bytes that begin in the first register by their hash: `jhash … mod <modulus>`.
     Hash {
@@ -122,7 +122,8 @@ pub(crate) enum Expression {
         operator: Operator,
         bytes: Vec<u8>,
     },
-    /// Looks the first register up in a set. In a map it takes the verdict, or loads the data into the first register.
+    /// Looks up the first register in a set. A verdict map applies its verdict; a data map loads its value into the
+    /// first register.
     Lookup(&'static Set),
     /// Replaces the key that begins in a register by its data in a map.
     Map(&'static Set, u32),
@@ -142,7 +143,7 @@ pub(crate) enum Expression {
     Snat {
         family: Family,
     },
-    /// Changes a field of a header to the first register, without connection tracking: `udp dport set`.
+    /// Sets a header field to the value in the first register, without conntrack: `udp dport set`.
     SetPayload {
         field: Selector,
         /// The offset of the checksum in the same header, if it has one.
@@ -150,7 +151,7 @@ pub(crate) enum Expression {
     },
     /// Loads whether the socket that would get the packet is transparent. Ends the rule if there is no such socket.
     SocketTransparent,
-    /// Changes the destination to the address in the first register and the port behind it.
+    /// Changes the destination to the address in the first register and the port in the following register.
     Dnat {
         family: Family,
     },
@@ -242,7 +243,8 @@ impl Expression {
                 ]);
             }
             Self::Hash { length, modulus } => {
-                // Any number, but all hosts and all changes of a rule must have the same.
+                // The seed is arbitrary but fixed, so that all hosts and all versions of a rule select the same
+                // container.
                 const SEED: u32 = 1;
                 numbers(&[
                     (NFTA_HASH_SREG, FIRST),
@@ -265,7 +267,7 @@ impl Expression {
                 if let Some(offset) = checksum {
                     numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
                 }
-                // Of the network header, only addresses are changed. The checksums of TCP and UDP cover them.
+                // cnm changes only addresses in the IP header, and the checksums of TCP and UDP cover the addresses.
                 if base == NETWORK_HEADER {
                     numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
                 }

@@ -51,7 +51,8 @@ pub(super) fn header(family: u8, resource: u16) -> [u8; HEADER] {
 /// Length of [`header`].
 pub(super) const HEADER: usize = 4;
 
-/// Begins a message about a table or an object in it. The table's name has the same number in all of them.
+/// Begins a message about a table or an object in it. The attribute for the table's name has the same number in all
+/// message types.
 pub(super) fn begin(batch: &mut Batch, kind: MessageType, flags: u16, table: Table) {
     batch.message(kind.number(), flags, &header(table.family.number(), 0));
     batch.text(NFTA_TABLE_NAME, table.name);

@@ -1,4 +1,4 @@
-//! The protocol of nf_tables over netlink (`linux/netfilter/nf_tables.h`). It does not know which tables we install.
+//! The netlink protocol of nf_tables (`linux/netfilter/nf_tables.h`). This module knows nothing about cnm's tables.
 
 pub(crate) mod attributes;
 pub(crate) mod cache;

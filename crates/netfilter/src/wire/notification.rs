@@ -36,7 +36,7 @@ pub(crate) enum Event {
 }
 
 impl Notification {
-    /// Parses a message. `None` if it is about other changes.
+    /// Parses a notification. Returns `None` for changes that have no [`Event`].
     pub(crate) fn read(message: &Message<'_>) -> Option<Self> {
         use MessageType::*;
         let attributes = message.attributes(HEADER);

@@ -22,7 +22,7 @@ impl TableFamily {
         self as u8
     }
 
-    /// The family of a table that sees IP packets. `None` for other families.
+    /// Returns the family of a table that sees IP packets. `None` for other families.
     pub(crate) fn of_ip(number: u8) -> Option<Self> {
         [Self::Inet, Self::Ipv4, Self::Ipv6].into_iter().find(|family| family.number() == number)
     }
@@ -47,7 +47,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A table whose name is no constant. Each name is stored once, and stays in memory until the process ends.
+    /// Returns a table whose name is known only at run time. Each distinct name is leaked once.
     pub(crate) fn read(family: TableFamily, name: String) -> Self {
         static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
         let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ pub(crate) enum HookPoint {
 /// The hook of a base chain: where the kernel calls it for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hook {
-    /// `nat` or `filter`.
+    /// The chain's type: `filter`, `nat` or `route`.
     pub(crate) kind: &'static str,
     pub(crate) point: HookPoint,
     /// Chains with a lower priority are called first.
@@ -142,7 +142,7 @@ impl Verdict {
         }
     }
 
-    /// The chain to which it jumps.
+    /// Returns the target chain of a `jump` or `goto`.
     pub(crate) fn chain(&self) -> Option<&str> {
         match self {
             Self::Drop | Self::Accept | Self::Return => None,
@@ -150,7 +150,7 @@ impl Verdict {
         }
     }
 
-    /// `None` for verdicts that we never write.
+    /// Parses a verdict. Returns `None` for verdicts that cnm never writes.
     pub(super) fn read(code: i32, chain: Option<String>) -> Option<Self> {
         match (code, chain) {
             (0, _) => Some(Self::Drop),
@@ -162,7 +162,7 @@ impl Verdict {
         }
     }
 
-    /// Writes it as the attribute `kind` of an element or expression.
+    /// Writes the verdict as the attribute `kind` of an element or expression.
     pub(super) fn write(&self, batch: &mut Batch, kind: u16) {
         batch.nest(kind, |data| {
             data.nest(NFTA_DATA_VERDICT, |verdict| {
@@ -175,13 +175,13 @@ impl Verdict {
     }
 }
 
-/// An entry of the user data of an object. The kernel only stores them; nft(8) reads them.
+/// Encodes one type-length-value entry of an object's user data, which the kernel stores for nft(8).
 pub(super) fn user_data(kind: u8, value: &[u8]) -> Vec<u8> {
     let length = u8::try_from(value.len()).unwrap_or(u8::MAX);
     [&[kind, length], &value[..usize::from(length)]].concat()
 }
 
-/// The comment of a table, rule or element as user data.
+/// Returns the comment of a table, rule or element as user data.
 pub(super) fn comment_data(comment: &str) -> Vec<u8> {
     user_data(0, &[comment.as_bytes(), &[0]].concat())
 }
@@ -189,7 +189,7 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
 /// The kind of user data for [`Element::has_writer_mark`](super::Element::has_writer_mark). nft(8) does not know it.
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
-/// The value of an entry in user data.
+/// Returns the value of an entry in user data.
 pub(super) fn find_user_data(mut data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = data {
         let (value, others) = rest.split_at_checked(usize::from(*length))?;

@@ -8,7 +8,7 @@ use crate::wire::object::Table;
 use crate::wire::read::{self, ChainState};
 use crate::wire::set::{Element, ElementPart};
 
-/// An object to ask for.
+/// A request for a single object of nf_tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question<'a> {
     Table(Table),
@@ -23,7 +23,7 @@ pub(crate) enum Question<'a> {
 pub(crate) enum Answer {
     /// The object does not exist.
     Absent,
-    /// With the handle, which is another one when the table was created again.
+    /// The table exists. Its handle changes if it is deleted and created again.
     Table {
         handle: u64,
         comment: String,
@@ -50,10 +50,10 @@ impl Answer {
     }
 }
 
-/// The answers to some questions.
+/// The kernel's replies to a batch of requests.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// The number of the last transaction before the first answer.
+    /// The generation of nf_tables just before the first reply.
     pub(crate) generation: u32,
     /// One answer for each question, in order.
     pub(crate) answers: Vec<Answer>,
@@ -86,7 +86,7 @@ impl Question<'_> {
         }
     }
 
-    /// Verb and object, for errors.
+    /// Describes the request for an error message: `look for table inet cnm`.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Table(table) => format!("look for {table}"),

@@ -9,52 +9,52 @@ use crate::wire::message::HEADER;
 use crate::wire::object::{Hook, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
 use crate::wire::set::{Element, Set, SetType};
 
-/// A chain in a list of chains.
+/// A chain as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListedChain {
     pub(crate) table: String,
     pub(crate) name: String,
     pub(crate) family: u8,
-    /// The hook of a base chain: `filter`, `nat` and others, and `NF_INET_*`.
+    /// The type (`filter`, `nat`, …) and the hook number (`NF_INET_*`) of a base chain.
     pub(crate) hook: Option<(String, u32)>,
     pub(crate) state: ChainState,
 }
 
 impl ListedChain {
-    /// Whether it is a base chain with the type and the number of `hook`, at any priority.
+    /// Whether the chain is a base chain with the type and hook point of `hook`, at any priority.
     pub(crate) fn has_hook(&self, hook: Hook) -> bool {
         self.hook.as_ref().is_some_and(|(kind, number)| kind == hook.kind && *number == hook.point as u32)
     }
 }
 
-/// What the kernel tells about a chain beside its name.
+/// The use count and the policy of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChainState {
-    /// The number of its rules, and of the rules and elements that jump to it.
+    /// The number of the chain's rules, plus the rules and elements that jump to the chain.
     pub(crate) uses: u32,
-    /// It is a base chain with the policy drop.
+    /// Whether the chain is a base chain with the policy drop.
     pub(crate) drops: bool,
 }
 
-/// A rule in a list of rules.
+/// A rule as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListedRule {
     pub(crate) chain: String,
     pub(crate) handle: u64,
-    /// The comment that nft(8) shows, or an empty text.
+    /// The comment that nft(8) shows, or an empty string.
     pub(crate) comment: String,
-    /// The verdict at its end.
+    /// The verdict at the end of the rule.
     pub(crate) verdict: Option<Verdict>,
     pub(crate) effect: Effect,
 }
 
 impl ListedRule {
-    /// Whether it drops or rejects every packet.
+    /// Whether the rule drops or rejects every packet.
     pub(crate) fn refuses_all(&self) -> bool {
         self.effect == Effect::RefuseAll
     }
 
-    /// The chain to which it jumps.
+    /// Returns the chain to which the rule jumps.
     pub(crate) fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
     }
@@ -64,23 +64,23 @@ pub(crate) fn be32(value: &[u8]) -> u32 {
     value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes)
 }
 
-/// `NFTA_TABLE_HANDLE`.
+/// Reads `NFTA_TABLE_HANDLE`.
 pub(super) fn table_handle(message: &Message<'_>) -> u64 {
     let handle = message.attributes(HEADER).find(NFTA_TABLE_HANDLE).and_then(|bytes| bytes.try_into().ok());
     handle.map_or(0, u64::from_be_bytes)
 }
 
-/// The comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
+/// Returns the comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
 pub(super) fn table_comment(message: &Message<'_>) -> String {
     message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()
 }
 
-/// `NFTA_GEN_ID`.
+/// Reads the generation from `NFTA_GEN_ID`.
 pub(super) fn generation(message: &Message<'_>) -> u32 {
     message.attributes(HEADER).find(NFTA_GEN_ID).map_or(0, be32)
 }
 
-/// `NFT_MSG_NEWCHAIN`.
+/// Parses `NFT_MSG_NEWCHAIN`.
 pub(super) fn chain(message: &Message<'_>) -> Option<ListedChain> {
     let attributes = message.attributes(HEADER);
     let hook = attributes.find(NFTA_CHAIN_HOOK).map(|hook| {
@@ -96,7 +96,7 @@ pub(super) fn chain(message: &Message<'_>) -> Option<ListedChain> {
     })
 }
 
-/// `NFTA_CHAIN_USE` and `NFTA_CHAIN_POLICY`.
+/// Reads `NFTA_CHAIN_USE` and `NFTA_CHAIN_POLICY`.
 pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
     let attributes = message.attributes(HEADER);
     ChainState {
@@ -106,12 +106,12 @@ pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
     }
 }
 
-/// `NFTA_RULE_HANDLE`.
+/// Reads `NFTA_RULE_HANDLE`.
 pub(crate) fn rule_handle(rule: Attributes<'_>) -> Option<u64> {
     Some(u64::from_be_bytes(rule.find(NFTA_RULE_HANDLE)?.try_into().ok()?))
 }
 
-/// The attributes of `NFT_MSG_NEWRULE`.
+/// Parses the attributes of `NFT_MSG_NEWRULE`.
 pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     let last = expressions(attributes).last().filter(|(name, _)| name == b"immediate\0");
     let verdict = last.and_then(|(_, data)| verdict(data));
@@ -124,13 +124,13 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     })
 }
 
-/// The effect of a rule that ends with `verdict`.
+/// Returns the effect of a rule that ends with `verdict`.
 fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     let mut rejects = false;
     let mut has_limit = false;
     let mut has_other = false;
     let partial_rejection = find_partial_rejection(rule);
-    // The hidden condition is a load and a comparison.
+    // Skip the condition that nft(8) implicitly adds to such a `reject`: a load and a comparison.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
         let is_of_iptables = matches!(name, b"match\0" | b"target\0");
         match if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name } {
@@ -152,11 +152,12 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     }
 }
 
-/// The effect of a rejection to which nft(8) has added a hidden condition: `reject with icmp type …` in a table of the
-/// family inet needs a comparison of the family, and `reject with tcp reset` one of the protocol.
+/// Returns the effect of a rejection to which nft(8) has added a hidden condition: `reject with icmp type …` in a table
+/// of the family inet needs a comparison of the family, and `reject with tcp reset` one of the protocol.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// `port-unreachable` of ICMP and ICMPv6. That is also the code of `meta nfproto ipv6 reject`, which is a ban.
+    /// `port-unreachable` of ICMP and ICMPv6, the code of a plain `reject`. With this code, the condition may be
+    /// explicit, as in `meta nfproto ipv6 reject`.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
@@ -190,12 +191,12 @@ pub(crate) fn may_accept_new(attributes: Attributes<'_>) -> bool {
     }
 }
 
-/// The bytes in an attribute with `NFTA_DATA_VALUE`.
+/// Returns the bytes in an attribute with `NFTA_DATA_VALUE`.
 fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
     Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
 }
 
-/// The names and data of a rule's expressions.
+/// Returns the names and data of a rule's expressions.
 pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], Attributes<'_>)> {
     Attributes::inside(rule.find(NFTA_RULE_EXPRESSIONS).unwrap_or_default()).map(|(_, expression)| {
         let inside = Attributes::inside(expression);
@@ -206,7 +207,7 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
     })
 }
 
-/// The verdict of an immediate expression or an element, whose data have the same number.
+/// Parses the verdict of an `immediate` expression or a map element. Both use the same attribute number.
 pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
     Verdict::read(
@@ -215,7 +216,7 @@ pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     )
 }
 
-/// `NFT_MSG_NEWSET`: the name and the type.
+/// Parses the name and the type of a set from `NFT_MSG_NEWSET`.
 pub(super) fn set(message: &Message<'_>) -> Option<(String, SetType)> {
     let attributes = message.attributes(HEADER);
     let number = |kind| attributes.find(kind).map_or(0, be32);
@@ -231,7 +232,7 @@ pub(super) fn set(message: &Message<'_>) -> Option<(String, SetType)> {
     ))
 }
 
-/// `NFT_MSG_NEWSETELEM`.
+/// Parses `NFT_MSG_NEWSETELEM`.
 pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element> {
     let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
     Attributes::inside(list).filter_map(|(_, bytes)| element(set, Attributes::inside(bytes))).collect()

@@ -1,5 +1,5 @@
-//! Rules, built from left to right with the words of nft(8). The expressions are those that nft(8) writes for the same
-//! text, so it lists our rules as a person would write them.
+//! A builder for rules, whose methods follow the syntax of nft(8) from left to right. It produces the same expressions
+//! as nft(8), so `nft list` shows cnm's rules as a person would write them.
 
 use std::net::IpAddr;
 
@@ -12,11 +12,11 @@ use crate::wire::expression::{Expression, FIRST, Operator, Selector, nfproto, re
 use crate::wire::object::{Verdict, comment_data};
 use crate::wire::set::{Key, Set, octets};
 
-/// A rule.
+/// An nftables rule to send to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rule {
     expressions: Vec<Expression>,
-    /// The reason, at most 128 bytes. An empty text is none.
+    /// The reason for the rule, in at most 128 bytes. Empty for no comment.
     pub(crate) comment: String,
     /// The transport protocol, for matches and targets of iptables.
     protocol: Option<u8>,
@@ -28,7 +28,7 @@ impl Rule {
         self
     }
 
-    /// Tells matches and targets of iptables the transport protocol.
+    /// Sets the transport protocol that iptables matches and targets require (`NFTA_RULE_COMPAT`).
     pub(crate) fn of_protocol(self, number: u8) -> Self {
         Self { protocol: Some(number), ..self }
     }
@@ -120,13 +120,13 @@ impl Rule {
         self.family(family).address(Selector::daddr(family), net, Operator::Equal)
     }
 
-    /// An address of the header is in a net, or is not.
+    /// Matches if the address at `selector` is inside `net`, or outside with [`Operator::NotEqual`].
     pub(crate) fn address(self, selector: Selector, net: IpNet, operator: Operator) -> Self {
         let address = octets(net.network());
         let length = usize::from(net.prefix_len());
         match selector {
             _ if length == 0 => self,
-            // If the prefix ends with a byte, nft(8) loads only its bytes and needs no mask.
+            // If the prefix length is a multiple of 8, nft(8) loads only the bytes of the prefix and needs no mask.
             Selector::Payload { base, offset, .. } if length.is_multiple_of(8) => {
                 let prefix = Selector::Payload { base, offset, length: (length / 8) as u32 };
                 self.compare(prefix, operator, address[..length / 8].to_vec())
@@ -245,7 +245,7 @@ impl Rule {
         self.fib(OIF, SADDR | IIF | PRESENT, Operator::Equal, route as u32)
     }
 
-    /// Compares an answer of the routing table.
+    /// Looks up a route, and compares the result.
     fn fib(self, result: u32, flags: u32, operator: Operator, answer: u32) -> Self {
         let bytes = answer.to_ne_bytes().to_vec();
         self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])
@@ -255,12 +255,12 @@ impl Rule {
         self.then([Expression::Verdict(verdict)])
     }
 
-    /// The chain to which the rule jumps.
+    /// Returns the chain to which the rule jumps.
     pub(crate) fn target(&self) -> Option<&str> {
         if let Some(Expression::Verdict(verdict)) = self.expressions.last() { verdict.chain() } else { None }
     }
 
-    /// Writes the attributes of `NFT_MSG_NEWRULE` behind table and chain.
+    /// Writes the attributes of `NFT_MSG_NEWRULE` that follow the table and the chain.
     pub(super) fn write(&self, batch: &mut Batch) {
         batch.nest(NFTA_RULE_EXPRESSIONS, |list| {
             for expression in &self.expressions {
@@ -297,7 +297,7 @@ pub(crate) const ESTABLISHED_RELATED: u32 = 2 | 4;
 const SADDR: u32 = 1;
 const DADDR: u32 = 2;
 
-/// The 128 labels of a connection with one of them set, in words of the processor's size.
+/// Returns the 128-bit mask of conntrack labels with only `bit` set, as two words in host byte order.
 fn label(bit: u8) -> Vec<u8> {
     let mut words = [0u64; 2];
     words[usize::from(bit) / 64] = 1 << (bit % 64);

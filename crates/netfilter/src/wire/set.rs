@@ -23,12 +23,12 @@ pub(crate) enum DataType {
     Port,
     /// The group of a link.
     Group,
-    /// A number in the byte order of the host. Only for anonymous sets: nft(8) cannot load others.
+    /// A number in host byte order. Use it only in anonymous sets: nft(8) cannot load a named set of this type.
     Integer,
 }
 
 impl DataType {
-    /// The number in nft(8), which needs it to list the set.
+    /// Returns the id of the type in nft(8), which needs it to list the set.
     const fn number(self) -> u32 {
         match self {
             Self::Integer => 4,
@@ -43,7 +43,7 @@ impl DataType {
         }
     }
 
-    /// Bytes in a key. Each part begins at a register of 32 bits.
+    /// Returns the size of the type in a key, in bytes. Each part of a key is padded to 32 bits.
     pub(crate) const fn length(self) -> usize {
         match self {
             Self::Ipv4 | Self::Mark | Self::Protocol | Self::Port | Self::Group | Self::Integer => 4,
@@ -72,16 +72,16 @@ impl DataType {
     }
 }
 
-/// What an element has beside its key.
+/// The kind of value that the elements of a set have in addition to their key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Value {
-    /// Nothing: it is a set, not a map.
+    /// No value: a plain set.
     None,
-    /// A verdict. If a chain uses the map, the kernel looks at all its elements whenever one is added.
+    /// A verdict map. If a rule uses the map, the kernel validates all elements whenever an element is added.
     Verdict,
-    /// Data of these types. Adding an element costs the same however many there are.
+    /// A map with values of these types. The cost of adding an element does not depend on the size of the map.
     Data(&'static [DataType]),
-    /// A timeout in seconds: rules add the elements, at most [`MAX_DYNAMIC_ELEMENTS`].
+    /// The set is dynamic: rules add up to [`MAX_DYNAMIC_ELEMENTS`] elements, which expire after this many seconds.
     Timeout(u64),
 }
 
@@ -94,7 +94,7 @@ impl Value {
 /// The size of a set to which rules add elements.
 const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 
-/// What the kernel stores of the definition of a set. Two sets with the same type can have the same elements.
+/// A set's definition as the kernel stores it. Two sets with the same type can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SetType {
     /// `NFT_SET_*`.
@@ -116,24 +116,25 @@ pub(crate) struct Set {
     pub(crate) value: Value,
     /// Elements may be ranges of keys. Needs kernel 5.6 for keys of several parts.
     pub(crate) intervals: bool,
-    /// Its number in the transaction, if it is an anonymous set: it belongs to the one rule that uses it. Otherwise 0.
+    /// The id of an anonymous set within its transaction, or 0 for a named set. An anonymous set belongs to a single
+    /// rule.
     pub(crate) anonymous: u32,
 }
 
 /// The name of all anonymous sets. The kernel replaces `%d`.
 pub(crate) const ANONYMOUS: &str = "__map%d";
 
-/// The type of a concatenation in nft(8): six bits for each part.
+/// Returns the type of a concatenation in nft(8): six bits for each part.
 fn type_of(parts: &[DataType]) -> u32 {
     parts.iter().fold(0, |all, part| all << 6 | part.number())
 }
 
-/// The length of a key. A single port is not padded.
+/// Returns the length of a key. A single port is not padded.
 fn length_of(parts: &[DataType]) -> u32 {
     if parts == [DataType::Port] { 2 } else { parts.iter().map(|part| part.length() as u32).sum() }
 }
 
-/// The length of the values of a map. A single MAC address is not padded.
+/// Returns the length of the values of a map. A single MAC address is not padded.
 fn value_length(parts: &[DataType]) -> u32 {
     if parts == [DataType::Ether] { 6 } else { length_of(parts) }
 }
@@ -148,17 +149,17 @@ fn show(parts: &[DataType], mut bytes: &[u8]) -> String {
 }
 
 impl Set {
-    /// A key as nft(8) shows it: `cni0 . 10.1.2.3`.
+    /// Returns a key as nft(8) shows it: `cni0 . 10.1.2.3`.
     pub(crate) fn show_key(&self, key: &[u8]) -> String {
         show(self.key, key)
     }
 
-    /// The data of an element as nft(8) shows it.
+    /// Returns the data of an element as nft(8) shows it.
     pub(crate) fn show_data(&self, data: &[u8]) -> String {
         if let Value::Data(parts) = self.value { show(parts, data) } else { String::new() }
     }
 
-    /// The type that the kernel stores.
+    /// Returns the type that the kernel stores.
     pub(crate) fn stored_type(&self) -> SetType {
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;
@@ -186,7 +187,7 @@ impl Set {
         }
     }
 
-    /// Writes the attributes of `NFT_MSG_NEWSET` behind the table.
+    /// Writes the attributes of `NFT_MSG_NEWSET` that follow the table.
     pub(super) fn write(&self, batch: &mut Batch) {
         let SetType { flags, key, value, user_data } = self.stored_type();
         batch.text(NFTA_SET_NAME, self.name);
@@ -211,8 +212,8 @@ impl Set {
                 });
             });
         }
-        // The kernel requires an id within the transaction. We refer to all but anonymous sets by name, so theirs is 0.
-        // It must differ from those of anonymous sets: kernel 6.1 takes the first set with the id.
+        // The kernel requires an id for each new set. Named sets are referenced by name, so they all get 0. No
+        // anonymous set may use 0, because Linux 6.1 takes the first set with a matching id.
         batch.be32(NFTA_SET_ID, self.anonymous);
         batch.attribute(NFTA_SET_USERDATA, &user_data);
     }
@@ -275,7 +276,7 @@ impl Key {
     }
 }
 
-/// The bytes of an address as in a packet.
+/// Returns the bytes of an address as in a packet.
 pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -293,9 +294,10 @@ pub(crate) struct Element {
     pub(crate) verdict: Option<Verdict>,
     /// The value in a map of data, otherwise empty.
     pub(crate) data: Vec<u8>,
-    /// At most 128 bytes. An empty text is none.
+    /// The comment, in at most 128 bytes. Empty for no comment.
     pub(crate) comment: String,
-    /// It has user data that nft(8) does not list. So an element that was saved and loaded again lacks the mark.
+    /// Whether the element has cnm's private user data. nft(8) does not list that data, so an element from a saved and
+    /// reloaded ruleset lacks the mark.
     pub(crate) has_writer_mark: bool,
 }
 
@@ -309,7 +311,7 @@ pub(super) enum ElementPart {
 }
 
 impl Element {
-    /// An element that is only a key.
+    /// Returns an element that is only a key.
     pub(crate) fn new(set: &'static Set, key: Key) -> Self {
         Self {
             set,
@@ -322,17 +324,17 @@ impl Element {
         }
     }
 
-    /// The chain to which its verdict jumps.
+    /// Returns the chain to which the element jumps.
     pub(crate) fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
     }
 
-    /// Whether both have the same key in the same set.
+    /// Whether two elements have the same key in the same set.
     pub(crate) fn is_at(&self, other: &Self) -> bool {
         self.set.name == other.set.name && self.key == other.key
     }
 
-    /// Whether a key is in the ranges of both. Each part of a key has a range of its own.
+    /// Whether the ranges of two elements have a key in common. Each part of a key has its own range.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let end = self.end.as_ref().unwrap_or(&self.key);
         let other_end = other.end.as_ref().unwrap_or(&other.key);
@@ -345,7 +347,7 @@ impl Element {
         })
     }
 
-    /// Writes the attributes of the message behind the table. GET and DEL need only the key.
+    /// Writes the attributes of an element message that follow the table.
     pub(super) fn write(&self, batch: &mut Batch, part: ElementPart) {
         batch.text(NFTA_SET_ELEM_LIST_SET, self.set.name);
         if self.set.anonymous != 0 {

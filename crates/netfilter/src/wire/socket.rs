@@ -1,4 +1,4 @@
-//! The socket: questions, lists and transactions.
+//! The socket for nf_tables: requests for single objects, dumps and transactions.
 
 use std::sync::Arc;
 
@@ -21,15 +21,16 @@ use crate::wire::step::Step;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// Questions in one send. Each is answered by two datagrams, and all must fit into the socket's buffer (about 200 KiB).
+/// The maximum number of requests per send. Each gets two datagrams in reply, and all of them must fit into the
+/// socket's buffer (about 200 KiB).
 const MAX_QUESTIONS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
-/// The tries that send the generation. Later ones do not, so the kernel refuses only what does not fit, but that is
-/// slower.
+/// How many tries require an unchanged generation. Later tries fail only on a real conflict, so they get through on a
+/// busy host, but their failures are slower.
 const TRIES_WITH_GENERATION: usize = 40;
-/// How many errors [`Nft::transact`] takes for the result of a race.
+/// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
 const RACES: usize = 3;
 
 /// What the kernel does with a transaction.
@@ -60,8 +61,8 @@ pub(crate) struct Nft {
 }
 
 impl Nft {
-    /// Opens a socket in the network namespace of the calling thread, and asks the first questions. Fails if the kernel
-    /// has no nf_tables.
+    /// Opens a socket in the calling thread's network namespace, and sends the first requests. Fails if the kernel has
+    /// no nf_tables.
     pub(crate) fn open(questions: &[Question<'_>]) -> Result<(Self, View), KernelError> {
         let socket = NetfilterSocket::open().map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket, has_cache: false };
@@ -74,7 +75,7 @@ impl Nft {
         }
     }
 
-    /// The number of the last transaction.
+    /// Returns the generation of nf_tables, which increases with every transaction.
     pub(crate) fn generation(&mut self) -> Result<u32, KernelError> {
         self.ask(&[]).map(|view| view.generation)
     }
@@ -114,9 +115,9 @@ impl Nft {
 
     /// Plans a transaction and commits it, and plans again if another program has changed something meanwhile.
     ///
-    /// `plan` returns the steps, and the generation in which it has looked if they depend on what it saw. No steps are
-    /// success. A refused transaction costs the kernel 7 to 11 ms (it waits for RCU), unless it is refused because of
-    /// the generation. So callers should look first.
+    /// `plan` returns the generation that it has read, if the steps depend on it, and the steps. An empty list of steps
+    /// is a success. A refused transaction costs 7 to 11 ms (an RCU grace period), unless only its generation is
+    /// outdated. So `plan` should read the state first instead of relying on errors.
     pub(crate) fn transact(
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
@@ -134,7 +135,7 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // After a race, the next plan takes it into account. Otherwise, the same error comes again.
+                // An error that persists after several new plans was not caused by a race.
                 Err(error) if races == RACES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -150,8 +151,7 @@ impl Nft {
         self.commit_once(None, steps)
     }
 
-    /// Lets the kernel check changes without making them. Returns the first step that it refuses, with the error
-    /// number.
+    /// Lets the kernel check the steps without applying them. Returns the index and errno of the first refused step.
     pub(crate) fn try_out(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
         match self.send(None, steps, SendMode::DryRun)? {
             Outcome::Refused { index, refusal } if index > 0 => Ok(Some((index - 1, refusal.errno))),
@@ -159,7 +159,7 @@ impl Nft {
         }
     }
 
-    /// Fails with `ERESTART` if another program has changed something since the generation.
+    /// Commits a transaction. Fails with `ERESTART` if the ruleset has changed since `generation`.
     fn commit_once(&mut self, generation: Option<u32>, steps: &[Step]) -> Result<(), KernelError> {
         match self.send(generation, steps, SendMode::Commit)? {
             Outcome::Acknowledged => Ok(()),
@@ -183,7 +183,7 @@ impl Nft {
             batch.be32(NFNL_BATCH_GENID, generation);
         }
         steps.iter().for_each(|step| step.write(&mut batch));
-        // Kernels before 6.10 acknowledge the messages between begin and end, but not these two.
+        // Request the acknowledgement on the last step: kernels before 6.10 do not acknowledge a batch's begin and end.
         batch.add_flags(flags::ACK);
         if mode == SendMode::Commit {
             batch.message(BATCH_END, 0, &header(0, SUBSYSTEM));
@@ -218,7 +218,7 @@ impl Nft {
         })
     }
 
-    /// All elements of some sets, each once. A set that does not exist has none.
+    /// Returns all elements of the given sets, each once. A set that does not exist has none.
     pub(crate) fn elements(&mut self, sets: &[&'static Set]) -> Result<Vec<Element>, KernelError> {
         let mut elements = Vec::new();
         for set in sets {
@@ -227,7 +227,7 @@ impl Nft {
         Ok(elements)
     }
 
-    /// The elements of one set, for callers that only read them.
+    /// Returns the elements of one set, without copying them out of the cache.
     pub(crate) fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
         if !self.has_cache {
             return self.elements_of(set.name, set).map(Arc::from);
@@ -235,7 +235,8 @@ impl Nft {
         cache::ELEMENTS.get((set.table, set.name), self.generation()?, || self.elements_of(set.name, set))
     }
 
-    /// The elements of the set `name` as elements of `set`, which is in the same table and has keys of the same length.
+    /// Lists the set `name`, and labels its elements as belonging to `set`. Both sets must have the same table and key
+    /// length.
     pub(crate) fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));
@@ -248,18 +249,18 @@ impl Nft {
         Ok(elements)
     }
 
-    /// The names and types of a table's sets. If the table does not exist, there are none.
+    /// Returns the names and types of a table's sets. If the table does not exist, there are none.
     pub(crate) fn sets(&mut self, table: Table) -> Result<Vec<(String, SetType)>, KernelError> {
         let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::set(&message));
         self.list(MessageType::GetSet, Some(table), |_| {}, each, || format!("the sets of {table}"))
     }
 
-    /// The rules of a chain. If the chain does not exist, there are none.
+    /// Returns the rules of a chain. If the chain does not exist, there are none.
     pub(crate) fn rules(&mut self, table: Table, chain: &str) -> Result<Vec<ListedRule>, KernelError> {
         self.list_rules(table, Some(chain), read::rule)
     }
 
-    /// The rules of a chain, or of all chains of a table. `read` parses the attributes of a rule.
+    /// Returns the rules of a chain, or of all chains of a table. `read` parses the attributes of a rule.
     pub(crate) fn list_rules<T>(
         &mut self,
         table: Table,
@@ -312,7 +313,7 @@ impl Nft {
         Ok(!self.list_rules(table, chain, find)?.is_empty())
     }
 
-    /// All chains of a table, or of all tables.
+    /// Returns all chains of a table, or of all tables.
     pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
         if !self.has_cache {
             return self.list_chains(table).map(Arc::from);
@@ -320,7 +321,7 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs a task that depends on nothing but nf_tables, unless this process caches lists and has done it in the
+    /// Runs a task that depends only on nf_tables. If the cache is enabled, skips a task that has already run in the
     /// current generation.
     pub(crate) fn once_per_generation(
         &mut self,

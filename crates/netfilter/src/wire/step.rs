@@ -8,31 +8,31 @@ use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// The most steps in one transaction, because a send must fit into the socket's buffer (about 200 KiB).
+/// The maximum number of steps per transaction. A send must fit into the socket's buffer (about 200 KiB).
 pub(crate) const MAX_STEPS: usize = 128;
 
 /// One change: one message of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Creates a table with a comment. It may exist.
+    /// Creates a table with a comment. Succeeds if the table exists.
     AddTable(Table, &'static str),
     /// Deletes a table with everything in it.
     DeleteTable(Table),
-    /// Creates a set or map. It may exist with the same definition.
+    /// Creates a set or map. Succeeds if it exists with the same definition.
     AddSet(&'static Set),
     /// Deletes a set or map by its name. Fails with `EBUSY` while a rule looks something up in it.
     DeleteSet(Table, String),
     /// Deletes all elements of a set or map, by its name.
     FlushSet(Table, String),
-    /// Creates a chain, with a hook a base chain. Fails if it exists.
+    /// Creates a chain, which is a base chain if it has a hook. Fails if the chain exists.
     AddChain(Table, String, Option<Hook>),
-    /// Creates a chain without a hook. It may exist.
+    /// Creates a chain without a hook. Succeeds if the chain exists.
     EnsureChain(Table, String),
     /// Adds a rule at the end of a chain.
     AddRule(Table, String, Rule),
     /// Adds a rule at the beginning of a chain.
     InsertRule(Table, String, Rule),
-    /// Adds a rule after the one with a handle.
+    /// Adds a rule after the rule with the given handle.
     AddRuleAfter(Table, String, u64, Rule),
     /// Adds an element. Fails if its key exists with another value.
     AddElement(Element),
@@ -99,7 +99,7 @@ impl Step {
         }
     }
 
-    /// Verb and object, for errors.
+    /// Describes the step for errors and traces: `create table inet cnm`.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::AddTable(table, _) => format!("create {table}"),

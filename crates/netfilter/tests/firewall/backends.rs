@@ -8,7 +8,7 @@ use crate::forwarding::forward;
 use crate::namespace::{in_namespace, masquerade, owner, run, use_variant};
 use crate::ports::publish;
 
-/// Programs read and write the rules of iptables in separate steps, so a change in between would be lost.
+/// `iptables-save` and `iptables-restore` are separate steps, so a change in between would be lost.
 #[test]
 fn the_lock_is_exclusive_if_programs_of_iptables_may_write_rules() {
     in_namespace(|| {
@@ -28,7 +28,7 @@ fn the_lock_is_exclusive_if_programs_of_iptables_may_write_rules() {
     });
 }
 
-/// With this personality, uname(2) tells a version of Linux 2.6.
+/// With this personality, uname(2) reports Linux 2.6.
 #[test]
 fn iptables_is_preferred_on_kernels_that_are_too_old_for_our_rules() {
     in_namespace(|| {
@@ -56,7 +56,7 @@ fn without_iptables_the_error_says_how_to_install_it() {
         let intents = [masquerade("10.1.2.3/24", Backend::Iptables)];
         let error = firewall.compare(&owner("a"), &intents).unwrap_err().to_string();
         assert!(error.contains("apt-get install iptables"), "{error}");
-        // Another program has created the legacy table, so it has no rules of ours.
+        // Another program has created the legacy table, so cnm has no rules in it.
         firewall.remove(PluginRules::Driver, &owner("a"), None).unwrap();
     });
 }

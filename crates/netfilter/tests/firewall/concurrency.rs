@@ -35,7 +35,7 @@ fn all_owners() -> Vec<Owner> {
     (0..15).map(|number| attachment(number).0).collect()
 }
 
-/// The shared chains that an attachment needs.
+/// Returns the shared chains that an attachment needs.
 fn chains(number: usize) -> BTreeSet<String> {
     let name = |intent: Intent| match intent {
         Intent::Masquerade { device, address, .. } => {
@@ -227,13 +227,13 @@ fn concurrent_adds_dels_and_gc_leave_nothing() {
     });
 }
 
-/// With two endpoints, almost every DEL is that of the last endpoint, and an ADD runs at the same time.
+/// With two endpoints, almost every DEL removes the network's last endpoint while an ADD is running.
 #[test]
 fn the_last_del_and_the_next_add_at_the_same_time() {
     in_namespace(|| {
         let empty = create_empty_tables();
         run("ip link add cni0 type bridge");
-        // 0 and 6 are of one network.
+        // The endpoints 0 and 6 belong to the same network.
         let threads: Vec<_> = [0, 6]
             .map(|number| {
                 let mut port = Port::new(number);

@@ -19,7 +19,7 @@ fn intents(last: u8) -> [Intent; 2] {
     ]
 }
 
-/// The rules that contain a string, without the name of the attachment's chain.
+/// Returns the rules that contain a string, without the name of the attachment's chain.
 fn rules(text: &str) -> Vec<String> {
     let listed = ruleset();
     let rules = listed.lines().map(str::trim).filter(|line| line.contains(text) && !line.ends_with('{'));

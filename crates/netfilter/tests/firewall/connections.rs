@@ -8,7 +8,8 @@ use netfilter::HostFirewall;
 use crate::namespace::{in_namespace, owner, run};
 use crate::ports::publish;
 
-/// The host has the addresses 10.1.2.1 and 192.0.2.1. Packets to other machines in their subnets are tracked, too.
+/// Returns the host has the addresses 10.1.2.1 and 192.0.2.1. Packets to other machines in their subnets are tracked,
+/// too.
 fn host() -> UdpSocket {
     run("ip link add cni0 type bridge && ip link set cni0 up && ip addr add 10.1.2.1/24 dev cni0 && \
          ip link add up0 type bridge && ip link set up0 up && ip addr add 192.0.2.1/24 dev up0");
@@ -24,7 +25,7 @@ fn send(client: &UdpSocket, destinations: &[&str]) {
     }
 }
 
-/// The destination of each tracked connection, and the source of its answers: `192.0.2.1:53 > 10.1.2.3:1053`.
+/// Returns the destination of each tracked connection, and the source of its answers: `192.0.2.1:53 > 10.1.2.3:1053`.
 fn tracked() -> Vec<String> {
     let listed = run("conntrack -L -p udp 2>/dev/null");
     let mut tracked: Vec<String> = listed

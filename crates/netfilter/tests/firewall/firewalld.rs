@@ -39,25 +39,26 @@ pub(crate) fn start(is_running: bool) {
          mount --bind /run/busctl $(command -v busctl)");
 }
 
-/// The calls since the last one of this function.
+/// Returns the calls to firewalld since this function was last called.
 fn calls() -> Vec<String> {
     let calls = std::fs::read_to_string("/run/calls").unwrap();
     std::fs::write("/run/calls", "").unwrap();
     calls.lines().map(str::to_owned).collect()
 }
 
-/// `shared`: the endpoints of a network share the rules. Otherwise its driver is not ours.
+/// With `shared`, the endpoints of a network share the rules. Without it, they act like a third-party driver's
+/// endpoints.
 fn intents(backend: ForwardingBackend, shared: bool) -> [Intent; 1] {
     [forward(3, backend, Ingress::Open, shared)]
 }
 
-/// Both steps of an installation.
+/// Installs the rules, then adds the subnets to their zone.
 fn install(firewall: &mut HostFirewall, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
     firewall.install(owner, intents)?;
     firewall.add_to_zones()
 }
 
-/// Both steps of the last DEL.
+/// Deletes a network's shared rules, then removes its subnets from their zone, as the last DEL does.
 fn remove_shared(firewall: &mut HostFirewall, network: &str) {
     firewall.remove_shared(network).unwrap();
     firewall.remove_from_zones(network).unwrap();
@@ -126,7 +127,7 @@ fn the_next_del_or_add_completes_a_killed_del() {
     }
 }
 
-/// A host on which the last DEL of the network `web` was killed before it has called firewalld.
+/// Returns a host on which the last DEL of the network `web` was killed before it has called firewalld.
 fn kill_last_del(intents: &[Intent]) -> HostFirewall {
     start(true);
     run("nft add table inet firewalld");
@@ -298,8 +299,8 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
     });
 }
 
-/// 6580995 and 1d1cf5d list each address in a set. After an upgrade, DEL without prevResult and GC find them in the new
-/// one.
+/// 0.1.0-alpha and 0.1.0-beta list each address in a set. After an upgrade, GC and a DEL without prevResult must find
+/// the addresses in the new set.
 #[test]
 fn del_removes_addresses_that_an_older_version_has_added() {
     for by_gc in [false, true] {

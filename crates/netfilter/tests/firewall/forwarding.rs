@@ -5,7 +5,7 @@ use netfilter::HostFirewall;
 
 use crate::namespace::{attempt, cannot_ping, in_namespace, owner, pings, pings_if, ruleset, run, topology};
 
-/// The intent for the addresses that end with `last` on `cni0`, dual stack.
+/// Returns the intent for the addresses that end with `last` on `cni0`, dual stack.
 pub(crate) fn forward(last: u8, forwarding_backend: ForwardingBackend, ingress: Ingress, shared: bool) -> Intent {
     Intent::Forward(Forwarding {
         addresses: [format!("10.1.2.{last}/24"), format!("fd00:1::{last:x}/64")]
@@ -25,7 +25,7 @@ fn open(last: u8, shared: bool) -> [Intent; 1] {
     [forward(last, ForwardingBackend::Nftables, Ingress::Open, shared)]
 }
 
-/// The namespace `outside` has routes to the containers, so only the firewall can stop packets.
+/// Returns the namespace `outside` has routes to the containers, so only the firewall can stop packets.
 fn topology_with_routes_back() -> String {
     let name = topology();
     run(&format!(
@@ -34,14 +34,14 @@ fn topology_with_routes_back() -> String {
     name
 }
 
-/// The rules of nftables and of the legacy iptables, without counters and times.
+/// Returns the rules of nftables and of the legacy iptables, without counters and times.
 fn rules() -> String {
     run("{ nft list ruleset; iptables-legacy-save; ip6tables-legacy-save; } | grep -v '^#' | \
          sed 's/packets [0-9]* bytes [0-9]*//; s/\\[[0-9:]*\\]//'")
 }
 
-/// After the commands `how` the host drops forwarded packets. Then only those of the attachment are accepted, until it
-/// is deleted.
+/// Runs the commands `how`, which make the host drop forwarded packets. Checks that only the attachment's packets are
+/// accepted, and only until it is deleted.
 fn assert_packets_pass_although(how: &'static str) {
     for (forwarding_backend, shared) in
         [(ForwardingBackend::Auto, true), (ForwardingBackend::Nftables, false), (ForwardingBackend::Iptables, false)]
@@ -66,7 +66,7 @@ fn assert_packets_pass_although(how: &'static str) {
                 "new connections are dropped\n{listed}"
             );
             assert_eq!(firewall.compare(&owner("a"), &open(3)).unwrap(), Vec::<String>::new());
-            // iptables can list our rules, and a second ADD changes nothing.
+            // iptables can list cnm's rules, and a second ADD changes nothing.
             run("iptables-nft -S && ip6tables-nft -S");
             firewall.install(&owner("a"), &open(3)).unwrap();
             assert_eq!(rules(), listed);
@@ -230,7 +230,7 @@ fn two_policies_on_one_bridge_are_an_error_that_names_both() {
     });
 }
 
-/// Endpoints of drivers of other projects are users of their own.
+/// With a third-party driver, each endpoint owns the shared chains individually.
 #[test]
 fn del_and_gc_delete_the_rules_of_one_endpoint() {
     in_namespace(|| {

@@ -13,7 +13,7 @@ pub(crate) fn overlay(device: &str) -> [Intent; 2] {
     Family::BOTH.map(|family| Intent::Ingress { device: device.into(), family })
 }
 
-/// A port with these containers.
+/// Returns a port with these containers.
 fn ports(port: u16, targets: &[&str]) -> IngressPorts {
     let targets = targets.iter().map(|target| target.parse().unwrap()).collect();
     BTreeMap::from([((Protocol::Tcp, port), PortTargets { device: "ov94".into(), targets, ..Default::default() })])

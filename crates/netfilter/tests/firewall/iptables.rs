@@ -7,7 +7,7 @@ use crate::namespace::{in_namespace, masquerade, owner, run, use_variant};
 
 const CHAIN: &str = "CNI-6fa081a84f4feb16e3c81d3f";
 
-/// Our chains and all rules of both tables `nat`, without counters.
+/// cnm's chains and all rules of both tables `nat`, without counters.
 fn saved() -> String {
     let save = |program: &str| {
         let text = run(&format!("{program} -t nat"));
@@ -17,7 +17,7 @@ fn saved() -> String {
     save("iptables-save") + &save("ip6tables-save")
 }
 
-/// By netlink, by the programs of the legacy variant, and by programs that wrap `iptables-nft`.
+/// Covers netlink, the binaries of the legacy variant, and scripts that wrap `iptables-nft`.
 fn in_each_variant(test: fn()) {
     for variant in ["nft", "legacy", "wrapped"] {
         in_namespace(move || {

@@ -1,4 +1,4 @@
-//! All rules that we create in iptables, beside rules of other programs: by netlink, by the programs of the legacy
+//! All rules that cnm creates in iptables, beside rules of other programs: by netlink, by the programs of the legacy
 //! variant, and by programs that wrap `iptables-nft`.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::ports::port;
 
 const VARIANTS: [&str; 3] = ["nft", "legacy", "wrapped"];
 
-/// Rules of other programs, with matches that we know and others, and with counters.
+/// Rules of other programs, with matches that cnm knows and others, and with counters.
 const OTHERS: &str = r#"*raw
 :PREROUTING ACCEPT [0:0]
 [1:60] -A PREROUTING -p icmp -m icmp --icmp-type 8 -j ACCEPT
@@ -97,7 +97,7 @@ fn saved() -> String {
     text.lines().filter(|line| !line.starts_with('#')).map(|line| format!("{line}\n")).collect()
 }
 
-/// The rules of each chain in order, without counters: the variants list chains in different order.
+/// Returns the rules of each chain in order, without counters: the variants list chains in different order.
 fn by_chain() -> BTreeMap<String, Vec<String>> {
     let mut chains: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut table = String::new();
@@ -213,7 +213,7 @@ fn rules_of_other_programs_do_not_change() {
     }
 }
 
-/// No rule is lost, although the other program does not use our lock.
+/// No rule is lost, although the other program does not use cnm's lock.
 #[test]
 fn another_program_writes_rules_at_the_same_time() {
     beside_other_programs("nft", |firewall| {
@@ -268,7 +268,7 @@ fn nf_tables_needs_no_program() {
     });
 }
 
-/// The base chains as nft(8) lists them: `ip nat POSTROUTING`, then type, hook, priority and policy.
+/// Returns the base chains as nft(8) lists them: `ip nat POSTROUTING`, then type, hook, priority and policy.
 fn base_chains() -> Vec<String> {
     let (mut table, mut chain, mut found) = (String::new(), String::new(), Vec::new());
     for line in run("nft list chains").lines().map(str::trim) {
@@ -284,7 +284,7 @@ fn base_chains() -> Vec<String> {
     found
 }
 
-/// Netlink creates them if iptables was never used on the host.
+/// cnm creates the built-in chains by netlink if iptables was never used on the host.
 #[test]
 fn base_chains_are_those_of_iptables() {
     const NAMES: [&str; 5] = ["raw PREROUTING", "nat PREROUTING", "nat OUTPUT", "nat POSTROUTING", "filter FORWARD"];
@@ -316,16 +316,16 @@ mod slow {
         let masq = me.masquerade_chain();
         let dnat = format!("CNI-DN-{}", &masq[4..25]);
         let edits = [
-            // Other rules jump to our chains, some with matches that we do not know.
+            // Other rules jump to cnm's chains, some with matches that cnm does not know.
             format!("-t nat -A DOCKER -j {dnat}"),
             format!("-t nat -A LEAVING -m length --length 100 -j {masq}"),
             format!("-t nat -I CNI-HOSTPORT-DNAT -p tcp -m limit --limit 5/sec -m multiport --dports 8003 -j {dnat}"),
             format!("-t nat -I POSTROUTING -s 172.17.0.0/255.255.0.255 -j {masq}"),
             format!("-t nat -I POSTROUTING -m statistic --mode random --probability 0.5 -j {masq}"),
-            // More rules in our chains.
+            // More rules in cnm's chains.
             format!("-t nat -I {dnat} -m limit --limit 5/sec -j RETURN"),
             format!("-t nat -A {masq} -p icmp -j ACCEPT"),
-            // Fewer rules in our chains.
+            // Fewer rules in cnm's chains.
             format!("-t nat -F {dnat}"),
             format!("-t nat -F {masq}"),
             "-t nat -D CNI-HOSTPORT-DNAT 1".to_owned(),

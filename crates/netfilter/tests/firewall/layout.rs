@@ -1,4 +1,4 @@
-//! The layout of our tables as a whole: its version, and the upgrade from the one before.
+//! The layout of cnm's tables as a whole: its version, and the upgrade from the one before.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use crate::ingress;
 use crate::namespace::{in_namespace, isolate, masquerade_on, our_tables, our_tables_by, run, spoof};
 use crate::ports::publish;
 
-/// An endpoint of each kind of network. Together, they need every rule that there is.
+/// Returns an endpoint of each kind of network. Together, they need every rule that there is.
 fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
     let inbound_with = |device: &str, mode, trusted: &[&str]| {
         ["10.4.0.3/24", "fd00:4::3/64"].map(|address| Intent::Inbound {
@@ -74,7 +74,7 @@ fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
     networks.into_iter().map(endpoint).collect()
 }
 
-/// Networks with rules that layout 1 (6580995, 1d1cf5d) does not have.
+/// Networks with rules that layout 1 (0.1.0-alpha, 0.1.0-beta) does not have.
 const NEWER: [&str; 2] = ["trusted", "mail"];
 
 fn connect_all(firewall: &mut HostFirewall) {
@@ -150,7 +150,7 @@ fn add_upgrades_an_older_layout_for_all_networks() {
     }
 }
 
-/// Loads what 22bfaad creates for [`connect_all`].
+/// Loads what 0.1.0 creates for [`connect_all`].
 fn load_second_layout() {
     run(&format!("nft -f '{}'", file("layout-2.nft").display()));
 }
@@ -192,7 +192,7 @@ fn del_and_gc_delete_what_an_older_version_has_created() {
     }
 }
 
-/// A plugin of 6580995 or 1d1cf5d may still run while a newer one upgrades the tables.
+/// A plugin of 0.1.0-alpha or 0.1.0-beta may still run while a newer one upgrades the tables.
 #[test]
 fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
     in_namespace(|| {
@@ -210,8 +210,8 @@ fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
     });
 }
 
-/// An overlay whose hosts `overlay-agent` finds, and how 1d1cf5d stores it. The agent goes on writing there until it is
-/// restarted.
+/// An overlay whose hosts `overlay-agent` finds, and how 0.1.0-beta stores it. The agent goes on writing there until it
+/// is restarted.
 #[test]
 fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
     let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices: Vec::new() };

@@ -45,12 +45,13 @@ pub(crate) fn attempt(command: &str) -> Result<String, String> {
     if output.status.success() { Ok(stdout) } else { Err(stdout + &String::from_utf8_lossy(&output.stderr)) }
 }
 
-/// The ruleset as nft lists it, with the elements of each set in order. The kernel's order differs after each boot.
+/// Returns the ruleset as nft lists it, with the elements of each set in order. The kernel's order differs after each
+/// boot.
 pub(crate) fn ruleset() -> String {
     sorted(&run("nft list ruleset"))
 }
 
-/// A listing of nft(8) with the elements of each set in order.
+/// Returns a listing of nft(8) with the elements of each set in order.
 pub(crate) fn sorted(listed: &str) -> String {
     const NEXT: &str = ",\n\t\t\t     ";
     let mut parts = listed.split("elements = { ");
@@ -146,7 +147,7 @@ pub(crate) fn spoof(port: &str, mac: &str) -> Intent {
     Intent::SpoofCheck { port: port.into(), mac: mac.parse().unwrap() }
 }
 
-/// The intents of an endpoint in an internal dual-stack network with a source address check.
+/// Returns the intents of an endpoint in an internal dual-stack network with a source address check.
 pub(crate) fn all_intents(last: u8) -> Vec<Intent> {
     vec![
         masquerade_on("cni0", &format!("10.1.2.{last}/24")),
@@ -167,12 +168,12 @@ pub(crate) fn create_empty_tables() -> String {
     empty
 }
 
-/// Our tables in a fixed order, without those of iptables.
+/// Lists cnm's tables in a fixed order, without the tables of iptables.
 pub(crate) fn our_tables() -> String {
     our_tables_by("nft")
 }
 
-/// Our tables, as another version of nft lists them.
+/// cnm's tables, as another version of nft lists them.
 pub(crate) fn our_tables_by(nft: &str) -> String {
     let list = |family: &str| {
         let Ok(table) = attempt(&format!("{nft} list table {family} cnm")) else { return String::new() };

@@ -180,7 +180,7 @@ fn gc_keeps_valid_endpoints_and_other_networks() {
         firewall.remove_invalid(PluginRules::Driver, "other", &[]).unwrap();
         firewall.remove_shared("other").unwrap();
         assert_eq!(ruleset(), empty);
-        // A chain of another program in our table stays.
+        // A chain of another program in cnm's table stays.
         run("nft 'add chain inet cnm mine'");
         firewall.remove_invalid(PluginRules::Driver, "web", &[]).unwrap();
         assert!(ruleset().contains("chain mine"));

@@ -1,4 +1,4 @@
-//! The contents of our tables.
+//! The contents of cnm's tables.
 
 use model::{Backend, Firewall, Owner, PluginRules};
 use netfilter::HostFirewall;
@@ -167,7 +167,7 @@ fn add_repairs_a_user_that_jumps_to_another_chain() {
     });
 }
 
-/// ADD sees it by the kernel's count of the chain's uses.
+/// ADD notices deleted rules by the chain's use count.
 #[test]
 fn the_next_add_writes_the_rules_of_flushed_chains() {
     in_namespace(|| {

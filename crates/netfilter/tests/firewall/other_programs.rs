@@ -28,7 +28,7 @@ fn create_chains() {
     }
 }
 
-/// The rules of each chain in [`CHAINS`], with their handles.
+/// Returns the rules of each chain in [`CHAINS`], with their handles.
 fn rules() -> Vec<Vec<String>> {
     let list = |(table, chain, ..): (&str, &str, &str, usize)| {
         let listed = run(&format!("nft -a list chain {table} {chain}"));

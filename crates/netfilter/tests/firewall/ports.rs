@@ -7,7 +7,7 @@ use netfilter::HostFirewall;
 
 use crate::namespace::{in_namespace, owner, ruleset, run};
 
-/// `8080/tcp`, `10.0.0.1:53/udp`, to the same port plus 1000.
+/// Parses a host port like `8080/tcp` or `10.0.0.1:53/udp`. The container's port is higher by 1000.
 pub(crate) fn port(text: &str) -> PublishedPort {
     let (rest, protocol) = text.rsplit_once('/').unwrap();
     let (host, port) = rest.rsplit_once(':').map_or((None, rest), |(host, port)| (Some(host), port));
@@ -37,7 +37,7 @@ pub(crate) fn publish(target: &str, device: &str, ports: &[&str]) -> Intent {
     })
 }
 
-/// The ruleset without published ports.
+/// Returns the ruleset without published ports.
 fn empty() -> String {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     firewall.install(&owner("first"), &[publish("10.1.2.200/24", "cni0", &["1/tcp"])]).unwrap();
@@ -74,7 +74,7 @@ fn after_nft_has_loaded_its_own_listing_nothing_differs() {
     });
 }
 
-/// The elements of a set or map, without comments.
+/// Returns the elements of a set or map, without comments.
 fn elements(set: &str) -> Vec<String> {
     let kind = if set.starts_with("hairpins") || set.starts_with("masqueraded") { "set" } else { "map" };
     let listed = run(&format!("nft list {kind} inet cnm {set}"));
@@ -168,7 +168,7 @@ fn add_replaces_ports_that_were_not_deleted() {
     });
 }
 
-/// These are more than one transaction takes. They are consecutive or have gaps, and pairs lead to one port of the
+/// The ports need several transactions. They are consecutive or have gaps, and each pair leads to one port of the
 /// endpoint.
 #[test]
 fn a_thousand_ports_are_published_and_deleted() {

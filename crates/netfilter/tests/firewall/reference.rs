@@ -1,4 +1,4 @@
-//! Upgrade in place: our DEL deletes the rules that the reference plugins have created.
+//! Upgrade in place: cnm's DEL deletes the rules that the reference plugins have created.
 
 use model::{Backend, Firewall, ForwardingBackend, Ingress, Intent, Owner, PluginRules, Publication};
 use netfilter::HostFirewall;
@@ -73,7 +73,7 @@ fn our_iptables_rules_are_those_of_the_reference_plugin() {
         assert_eq!(rules(), Vec::<String>::new());
         firewall.install(&owner("c0ffee"), &intents).unwrap();
         assert_eq!(rules(), theirs);
-        // After a downgrade, DEL of the reference plugin deletes our rules.
+        // After a downgrade, DEL of the reference plugin deletes cnm's rules.
         run("CNI_COMMAND=DEL CNI_CONTAINERID=c0ffee CNI_NETNS=/run/netns/c0ffee CNI_IFNAME=eth0 \
              CNI_PATH=/usr/lib/cni /usr/lib/cni/bridge </run/conf");
         assert_eq!(rules(), Vec::<String>::new());
@@ -172,7 +172,7 @@ fn del_deletes_what_an_interrupted_del_of_the_reference_plugin_has_left() {
     }
 }
 
-/// They have no owner, so DEL finds them by the addresses in prevResult.
+/// The reference plugin's rules name no owner, so DEL finds them by the addresses in prevResult.
 #[test]
 fn del_deletes_the_forwarding_rules_of_the_reference_plugin() {
     in_namespace(|| {

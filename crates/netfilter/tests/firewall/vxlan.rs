@@ -88,7 +88,7 @@ fn an_overlay_with_the_vni_of_another_one_is_an_error() {
     });
 }
 
-/// The overlay `blue`, whose hosts a control plane finds.
+/// Returns the overlay `blue`, whose hosts a control plane finds.
 fn dynamic() -> [Intent; 1] {
     [Intent::Vxlan {
         port: 4789,

@@ -88,7 +88,7 @@ fn chains_and_their_order_are_those_of_the_reference() {
     assert_eq!(attachment(&isolated).compare(&mut tables).unwrap().len(), 1);
 }
 
-/// The reference plugin has no rule for published ports. So its attachments are complete without it, and ours are not.
+/// Only cnm has a rule for published ports, so the reference plugin's attachments are complete without that rule.
 #[test]
 fn the_rule_for_published_ports_is_missing_only_for_our_attachments() {
     let owner = Owner::new("web", "c0ffee", "eth0");

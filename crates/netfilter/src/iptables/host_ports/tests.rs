@@ -4,7 +4,7 @@ use model::Backend;
 
 use super::*;
 
-/// What Debian's reference plugin has made of the same configuration.
+/// The rules that Debian's reference plugin creates for the same configuration.
 const REFERENCE: &str = r#"*nat
 :PREROUTING ACCEPT [0:0]
 :CNI-DN-6fa081a84f4feb16e3c81 - [0:0]
@@ -51,14 +51,14 @@ fn publication(target: &str) -> Publication {
     }
 }
 
-/// Publishes ports; the error if another container has one.
+/// Publishes ports. Fails if another container has one of them.
 fn publish(tables: &mut Tables<'_>, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let (changes, _) = Planner::new(owner, publication).install(tables)?;
     tables.apply(changes);
     Ok(())
 }
 
-/// All rules of a table in the form of `iptables-save`, sorted.
+/// Returns all rules of a table in the form of `iptables-save`, sorted.
 fn listing(tables: &mut Tables<'_>, table: &'static str) -> Vec<String> {
     let rules = tables.all_rules(table, &|_| true).unwrap();
     let mut texts: Vec<String> = rules.iter().map(|listed| format!("-A {}{}", listed.chain, listed.rule)).collect();
@@ -100,7 +100,7 @@ fn ports_are_deleted_by_names_alone() {
     assert_eq!(targets, [(8080, 80), (53, 53)]);
 }
 
-/// Versions before 0.7 had a second chain.
+/// Reference plugins before 0.7 created a second chain for each container.
 #[test]
 fn the_chains_of_old_reference_plugins_are_deleted() {
     let old = "*nat\n:CNI-SN-6fa081a84f4feb16e3c81 - [0:0]\n:CNI-HOSTPORT-SNAT - [0:0]\n\
@@ -172,7 +172,7 @@ fn packets_from_a_second_network_go_to_the_address_there() {
     assert!(jumps[..3].iter().all(|rule| rule.starts_with("-i cni0 -p ")) && jumps.len() == 9, "{jumps:?}");
 }
 
-/// Whichever network is connected first.
+/// The result must not depend on which network is connected first.
 #[test]
 fn packets_from_outside_go_to_the_first_network_with_a_default_route() {
     let networks = |order: [(&str, bool); 3]| {
@@ -194,7 +194,7 @@ fn packets_from_outside_go_to_the_first_network_with_a_default_route() {
     assert_eq!(networks([("back", false), ("inner", false), ("front", true)]), ("front".into(), 9));
 }
 
-/// ADD of the container's next network reads it, also if all ports have an address of the host.
+/// ADD of the container's next network reads this comment, so it must exist even if all ports have a hostIP.
 #[test]
 fn the_chain_of_a_network_without_a_default_route_is_marked() {
     for host in [None, Some("192.0.2.1")] {
@@ -206,7 +206,7 @@ fn the_chain_of_a_network_without_a_default_route_is_marked() {
     }
 }
 
-/// Ports with a loopback address of the host are published there.
+/// A port whose hostIP is a loopback address must still be published at that address.
 #[test]
 fn other_loopback_addresses_belong_to_programs_of_the_host() {
     let ports = vec![port(Protocol::Udp, Some("127.0.0.53"), 53, 53), port(Protocol::Udp, None, 54, 53)];
@@ -217,7 +217,7 @@ fn other_loopback_addresses_belong_to_programs_of_the_host() {
     assert!(rules.contains("-d ::1/128 -m comment"), "{rules}");
 }
 
-/// The rules of one publication on a host without others.
+/// Returns the rules of one publication on a host without others.
 fn rules_of(publication: &Publication) -> String {
     let mut tables = Tables::parse("*nat\n:KUBE-MARK-MASQ - [0:0]\nCOMMIT\n");
     publish(&mut tables, &Owner::new("web", "c0ffee", "eth0"), publication).unwrap();

@@ -1,5 +1,4 @@
-//! A rule of iptables. Only what our rules and those of the reference plugins contain is understood; the rest is kept
-//! as text.
+//! An iptables rule. Only the options that cnm and the reference plugins use are parsed; the rest is kept as text.
 
 mod text;
 
@@ -42,7 +41,7 @@ pub(crate) struct Condition<T> {
 pub(crate) enum Match {
     /// `comment --comment`
     Comment(String),
-    /// `tcp --dport`, also of `udp` and `sctp`: the protocol is that of the rule.
+    /// `--dport` of the match `tcp`, `udp` or `sctp`, depending on the rule's protocol.
     DestinationPort(u16),
     /// `multiport --dports`, at most 15
     DestinationPorts(Vec<u16>),
@@ -56,11 +55,11 @@ pub(crate) enum Match {
     Established,
     /// `conntrack --ctstate DNAT`
     Redirected,
-    /// Another option, as `iptables-save` prints it. If the rule was read by netlink, it has only the name.
+    /// An option that cnm does not parse, as `iptables-save` prints it. Only its name if the rule was read by netlink.
     Other(String),
 }
 
-/// What happens to the packets.
+/// The target of an iptables rule (`-j` or `-g`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Target {
     Accept,
@@ -77,7 +76,7 @@ pub(crate) enum Target {
     Dnat(SocketAddr),
     /// `MARK --set-xmark value/mask`
     SetMark(u32, u32),
-    /// Another target, as `iptables-save` prints it. If the rule was read by netlink, it has only the name.
+    /// A target that cnm does not parse, as `iptables-save` prints it. Only its name if the rule was read by netlink.
     Other(String),
 }
 
@@ -85,7 +84,7 @@ pub(crate) enum Target {
 const PROTOCOLS: [(u8, &str); 3] = [(6, "tcp"), (17, "udp"), (132, "sctp")];
 
 impl Rule {
-    /// The chain that the rule jumps to.
+    /// Returns the chain that the rule jumps to.
     pub(crate) fn jump(&self) -> Option<&str> {
         match &self.target {
             Some(Target::Jump(chain) | Target::Goto(chain)) => Some(chain),
@@ -93,14 +92,14 @@ impl Rule {
         }
     }
 
-    /// The text of the first comment.
+    /// Returns the text of the first comment.
     pub(crate) fn comment(&self) -> Option<&str> {
         self.matches.iter().find_map(|one| if let Match::Comment(text) = one { Some(text.as_str()) } else { None })
     }
 
-    /// What the rule does, for the default of its chain.
+    /// Classifies the rule, so that the default of its chain can be found.
     pub(crate) fn effect(&self) -> Effect {
-        // The text has the option and its values, a rule that was read by netlink only the name.
+        // Extracts `limit` from `-m limit --limit …`. A rule that was read by netlink has only the bare name.
         fn name(text: &str) -> &str {
             text.split(' ').find(|word| !word.starts_with('-')).unwrap_or_default()
         }
@@ -121,7 +120,7 @@ impl Rule {
         }
     }
 
-    /// A copy of the rule without its comments.
+    /// Returns a copy of the rule without its comments.
     pub(crate) fn without_comments(&self) -> Self {
         let matches = self.matches.iter().filter(|one| !matches!(one, Match::Comment(_)));
         Self { matches: matches.cloned().collect(), ..self.clone() }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Our rules and those of the reference plugins, as `iptables-save` prints them.
+/// The rules of cnm and the reference plugins, as `iptables-save` prints them.
 pub(crate) const RULES: [&str; 24] = [
     " -s 10.1.2.3/32 -m comment --comment \"name: \\\"web\\\" id: \\\"c0ffee\\\"\" -j CNI-6fa081a84f4feb16e3c81d3f",
     " -d 10.1.2.0/24 -m comment --comment plain_text-1 -j ACCEPT",
@@ -73,7 +73,7 @@ fn unknown_options_are_kept_as_they_are_written() {
     assert_eq!(Rule::parse("-i eth+ -o cni0 -j DROP").to_string(), " -o cni0 -i eth+ -j DROP");
 }
 
-/// The options of the target follow it, so it must stay the last.
+/// A target's options follow its name, so the target must stay at the end of the rule.
 #[test]
 fn an_unknown_target_is_printed_last() {
     let mut rule = Rule::parse("-m length --length 100 -j LOG --log-level 4");
@@ -101,7 +101,7 @@ fn comments_are_read_unquoted() {
     assert_eq!(comment("-m comment --comment \"a \\\"b\\\" \\\\\" -j B").as_deref(), Some("a \"b\" \\"));
     assert_eq!(comment("-m comment --comment plain -j B").as_deref(), Some("plain"));
     assert_eq!(comment("-j B"), None);
-    // The mark at the end is missing.
+    // The closing quotation mark is missing.
     assert_eq!(comment("-m comment --comment \"a b").as_deref(), Some("a b"));
 }
 

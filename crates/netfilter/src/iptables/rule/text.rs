@@ -6,7 +6,7 @@ use std::fmt::{self, Display, Formatter};
 use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target};
 
 impl Rule {
-    /// Parses what `iptables-save` prints after the name of the chain. Options that are not known here are kept as they
+    /// Parses what `iptables-save` prints after the name of the chain. Options that are unknown to cnm are kept as they
     /// are written, in [`Match::Other`] and [`Target::Other`].
     pub(crate) fn parse(text: &str) -> Self {
         let mut rule = Self::default();
@@ -24,7 +24,7 @@ impl Rule {
         rule
     }
 
-    /// Sets what an option says; `None` if it is not known here.
+    /// Stores one option in the rule. Returns `None` if cnm does not know the option.
     fn set(&mut self, not: bool, name: &str, values: &[&str]) -> Option<()> {
         match (name, values) {
             ("-s", [net]) => self.source = Some(Condition { not, value: net.parse().ok()? }),
@@ -81,7 +81,7 @@ impl Target {
                 let (value, mask) = parse_mark(mark)?;
                 Self::SetMark(value, mask)
             }
-            // These targets need no option.
+            // These targets may come without options, and must not be mistaken for chain names.
             ["LOG" | "NFLOG" | "REJECT"] => return None,
             [chain] => Self::Jump((*chain).to_owned()),
             _ => return None,
@@ -89,7 +89,7 @@ impl Target {
     }
 }
 
-/// `0x2000/0x2000`: value and mask.
+/// Parses a mark like `0x2000/0x2000` into value and mask.
 fn parse_mark(text: &str) -> Option<(u32, u32)> {
     let number = |text: &str| u32::from_str_radix(text.strip_prefix("0x")?, 16).ok();
     let (value, mask) = text.split_once('/').unwrap_or((text, "0xffffffff"));
@@ -99,7 +99,7 @@ fn parse_mark(text: &str) -> Option<(u32, u32)> {
 /// A word of a rule. The `!` before an option belongs to its name.
 struct Word<'a> {
     written: &'a str,
-    /// Without quotation marks.
+    /// The word without quotation marks and escapes.
     value: Cow<'a, str>,
 }
 
@@ -130,8 +130,8 @@ fn words(text: &str) -> Vec<Word<'_>> {
     words
 }
 
-/// The text before the next quotation mark, and its length with both marks. `\` is before marks that belong to the
-/// text.
+/// Parses a quoted string, starting after its opening quote. Returns its length including both quotes, and its value
+/// without backslash escapes.
 fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     let mut value = String::new();
     let mut characters = quoted.char_indices();
@@ -145,12 +145,12 @@ fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     (quoted.len() + 1, value.into())
 }
 
-/// The option that adds a comment. A string of more than 255 bytes is cut, because iptables refuses it.
+/// Returns the option that adds a comment. A string of more than 255 bytes is cut, because iptables refuses it.
 pub(crate) fn comment(text: &str) -> String {
     format!("-m comment --comment {}", quote(cut(text, COMMENT_LENGTH)))
 }
 
-/// The option that adds a comment. A string of more than 255 bytes is cut, and ends with `...`.
+/// Returns the option that adds a comment. A string of more than 255 bytes is cut, and ends with `...`.
 pub(crate) fn comment_with_ellipsis(text: &str) -> String {
     match text.len() {
         0..=COMMENT_LENGTH => comment(text),
@@ -165,7 +165,7 @@ fn cut(text: &str, length: usize) -> &str {
     &text[..end.unwrap_or_default()]
 }
 
-/// A word as `iptables-save` quotes it.
+/// Quotes a word as `iptables-save` does.
 pub(crate) fn quote(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !text.is_empty() && text.bytes().all(is_plain) {
@@ -182,7 +182,7 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 impl Display for Rule {
-    /// What `iptables-save` prints after the name of the chain, with a space before it.
+    /// Writes the rule as `iptables-save` prints it after the chain's name, with a leading space.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Self { source, destination, in_interface, out_interface, protocol, matches, target } = self;
         option(f, "-s", source.as_ref())?;

@@ -43,7 +43,7 @@ impl Tables<'_> {
         }
     }
 
-    /// The rules of a chain as text.
+    /// Returns the rules of a chain as text.
     pub(crate) fn texts(&mut self, table: &'static str, chain: &str) -> Vec<String> {
         let rules = self.rules(table, chain, &|_| true).unwrap();
         rules.iter().map(|listed| listed.rule.to_string().trim_start().to_owned()).collect()

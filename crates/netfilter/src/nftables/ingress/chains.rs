@@ -1,11 +1,10 @@
-//! The chains that select a container for a connection.
+//! The chains that load-balance the connections to an ingress port.
 //!
-//! A chain has one rule for each family. It lists the containers, and a hash of the client's address and port selects
-//! one. That is the same for all packets of a connection, so they reach the same container even if `conntrack --flush`
-//! has deleted the kernel's list of connections.
+//! A chain has one DNAT rule per family, which lists the containers. A hash of the client's address and port selects a
+//! container. So a connection keeps its container even after `conntrack --flush`.
 //!
-//! Consecutive ports with the same containers share a chain: each list is an anonymous set, and the kernel searches all
-//! sets of a table for a new one.
+//! Consecutive ports with the same containers share a chain. This keeps the number of anonymous sets low: the kernel
+//! scans all sets of a table whenever one is created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,14 +18,15 @@ use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::port_maps::keep_loopback;
 use crate::wire::{ANONYMOUS, DataType, Element, Expression, FIRST, Key, Rule, Selector, Set, Step, Value, register};
 
-/// Protocol and port of the host -> port of the containers, for the ports that share a chain.
+/// Maps protocol and port of the host to port of the containers, for the ports that share a chain.
 pub(super) static TARGET_PORTS: Set =
     Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
-/// The most containers of a port, for each family. All are in one transaction, which must fit into the socket's buffer.
+/// The maximum number of containers per port and family. They are written in one transaction, which must fit into the
+/// socket's buffer.
 const MAX_TARGETS: usize = 800;
 
-/// How many steps a transaction has, unless one chain needs more. Most are elements, which are short, and the kernel
-/// validates all jumps to the chains for each transaction.
+/// The maximum number of steps per transaction, unless a single chain needs more. It is high because most steps are
+/// short elements, and because the kernel validates all jumps again for each transaction.
 pub(super) const TRANSACTION_STEPS: usize = 512;
 
 /// The chain of one port, or of a range.
@@ -34,11 +34,11 @@ pub(super) const TRANSACTION_STEPS: usize = 512;
 pub(super) struct PortChain<'a> {
     pub(super) protocol: Protocol,
     pub(super) ports: RangeInclusive<u16>,
-    /// The containers of the first port.
+    /// The containers that serve the first of the chain's ports.
     targets: &'a BTreeSet<SocketAddr>,
 }
 
-/// The chains of the ports that have containers, by their names.
+/// Returns the chains of the ports that have containers, by their names.
 pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_>> {
     let mut chains: Vec<PortChain<'_>> = Vec::new();
     for (&(protocol, number), port) in ports.iter().filter(|(_, port)| !port.targets.is_empty()) {
@@ -71,7 +71,7 @@ impl PortChain<'_> {
         self.ports.start() != self.ports.end()
     }
 
-    /// The ports with their protocol.
+    /// Returns the ports with their protocol.
     pub(super) fn host_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
         self.ports.clone().map(|port| (self.protocol, port))
     }
@@ -89,7 +89,7 @@ impl PortChain<'_> {
             && next.has_one_target_port()
     }
 
-    /// The elements of [`TARGET_PORTS`] that the rules need. `ports` are those of [`port_chains`].
+    /// Returns the elements of [`TARGET_PORTS`] that the chain of a port range needs. A single port needs none.
     pub(super) fn target_ports(&self, ports: &IngressPorts) -> Vec<Element> {
         if !self.is_range() {
             return Vec::new();
@@ -101,7 +101,8 @@ impl PortChain<'_> {
         elements.collect()
     }
 
-    /// The steps that write the chain again. `sets` counts the anonymous sets.
+    /// Returns the steps that create the chain or replace its rules. `sets` is the counter for the ids of anonymous
+    /// sets.
     pub(super) fn write(&self, sets: &mut u32) -> Vec<Step> {
         let name = self.name();
         let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
@@ -112,12 +113,12 @@ impl PortChain<'_> {
                 continue;
             }
 
-            // The numbers need to differ only within a transaction.
+            // The ids of anonymous sets must be unique only within a transaction.
             *sets = *sets % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *sets);
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
 
-            // The kernel's hash has at least two values.
+            // The kernel requires a modulus of at least 2, so a single container fills two slots.
             let slots = targets.len().max(2) as u32;
             steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
                 let address = Key::default().address(target.ip());
@@ -148,9 +149,10 @@ impl PortChain<'_> {
     }
 }
 
-/// The list of containers in a rule: anonymous set number `number` of the transaction. That of a range has no ports.
+/// Returns the anonymous map from hash values to containers that has the id `number` in its transaction. For a port
+/// range, the map holds only addresses.
 fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
-    // Elements refer to their set as long as the program runs, so each is created once.
+    // Elements need a `'static` set. Cache the definitions, so that each is leaked only once.
     static ALL: Mutex<BTreeMap<(Family, bool, u32), &'static Set>> = Mutex::new(BTreeMap::new());
     let value: &[DataType] =
         if family.is_v6() { &[DataType::Ipv6, DataType::Port] } else { &[DataType::Ipv4, DataType::Port] };

@@ -1,5 +1,6 @@
-//! The way back to the host that has redirected a connection: the source of a container's answer is the ingress address
-//! that this host has for the container. So the container's own host needs to remember nothing about connections.
+//! Sends a container's responses back to the host that has redirected the connection. Each host uses its own ingress
+//! address for the container, and that address is the source of the responses. So the container's host needs no state
+//! per connection.
 
 use std::collections::HashMap;
 
@@ -11,7 +12,7 @@ use crate::wire::{
     DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value, register,
 };
 
-/// Group of the overlay's links and ingress addresses of a host -> MAC address of the host in the overlay.
+/// Maps the overlay's link group and a host's ingress addresses to that host's MAC address in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 
@@ -90,7 +91,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
                 }
             }
 
-            // Ranges of a set must not overlap, so those that end come first.
+            // The ranges of a set must never overlap, so delete before adding.
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));
             steps.extend(new.into_iter().map(|(_, wanted)| Step::AddElement(wanted)));

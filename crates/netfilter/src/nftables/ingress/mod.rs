@@ -1,8 +1,9 @@
-//! Ports that all hosts of an overlay publish.
+//! Ingress: ports that all hosts of an overlay publish.
 //!
 //! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)).
 //!   ADD creates it.
-//! - `hosts`: to which host the answers of containers go. ADD creates the rules, and `overlay-agent` writes the hosts.
+//! - `hosts`: to which host the responses of containers go. ADD creates the rules, and `overlay-agent` writes the
+//!   hosts.
 //! - `targets`, `chains`, `ports`: which containers have a port, their rules, and how these are written.
 //!   `overlay-agent` creates them, [`LOCAL_PORTS_BASE`] and [`RETRY_BASE`].
 
@@ -17,7 +18,7 @@ use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedCha
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Bridge -> its chain for packets to IPv4 ingress addresses.
+/// Maps a bridge to its chain for packets to IPv4 ingress addresses.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static TO6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
@@ -35,11 +36,11 @@ pub(super) static BASE: Base = Base {
     },
 };
 
-/// The ports that have a container on this host.
+/// The ingress ports that have a container on this host.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
-/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Docker has rules there that send all connections to
-/// its own container.
+/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Otherwise Docker's iptables rules would send all
+/// connections to the local container.
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],
@@ -65,18 +66,18 @@ const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
     Set { value: Value::Timeout(10), ..set(name, key) }
 }
 
-/// Drops the reset by which a container refuses a connection to one of the [`RETRY_PORTS`]. The client repeats its SYN
-/// after a second, when the container is known to be closed.
+/// Drops the TCP reset by which a container refuses a connection to one of the [`RETRY_PORTS`]. The client repeats its
+/// SYN after a second. By then, the agent knows that the container does not listen.
 ///
-/// Only the first reset is dropped: while the agent is stopped, clients would hang otherwise. The rule is behind
-/// connection tracking, which forgets the connection, so the next SYN selects a container again.
+/// Only the first reset is dropped, so that clients do not hang while the agent is stopped. The rule runs after
+/// conntrack has seen the reset and forgotten the connection, so the next SYN selects a container again.
 static RETRY_BASE: Base = Base {
     table: INET,
     sets: &[&RETRY_PORTS, &RETRIED4, &RETRIED6],
     open_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
-            // Any redirection counts: Docker's own rule has a new container's port before the agent knows it.
+            // Match any DNAT: Docker's own rule publishes a new container's port before the agent knows the container.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
@@ -86,7 +87,7 @@ static RETRY_BASE: Base = Base {
     },
 };
 
-/// Drops packets to the ingress addresses of an overlay that this host has not redirected there.
+/// Drops packets from outside to an overlay's ingress addresses, unless this host's DNAT has set the address.
 pub(super) static ADDRESSES: ChainKind = ChainKind {
     prefix: "ingress-addresses",
     scope: Scope::Subnet,
@@ -112,7 +113,7 @@ pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(!nft.elements(&[&TO4, &TO6])?.is_empty())
 }
 
-/// The chain for a bridge.
+/// Returns the chain that protects the ingress addresses on a bridge.
 pub(crate) fn addresses_chain(device: &str, family: Family) -> SharedChain {
     SharedChain::of_subnet(&ADDRESSES, device, ingress_addresses(family))
 }

@@ -1,7 +1,7 @@
 //! Writes the ports that this host publishes for the containers of all hosts.
 //!
-//! `overlay-agent` writes these rules, and an upgrade of the tables leaves them alone: they follow from what the agent
-//! knows. Thousands of ports need many transactions. Each leaves rules that work, also if the agent is killed.
+//! `overlay-agent` derives these rules from the cluster's state, so a layout upgrade leaves them alone. Thousands of
+//! ports need many transactions. The rules work after each transaction, even if the agent is then killed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -18,17 +18,17 @@ use crate::nftables::required::Required;
 use crate::nftables::ruleset::look_up;
 use crate::wire::{DataType, Element, Key, Nft, Question, Rule, Selector, Set, Step, Verdict};
 
-/// Protocol and port -> the chain of the port.
+/// Maps protocol and port to the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
-/// How often the changes are planned again, because another program has changed the same objects.
+/// How often the changes are planned again if another program has changed the same objects.
 const RACES: usize = 3;
 
 /// Steps that must be in one transaction.
 type Change = Vec<Step>;
 
-/// Publishes exactly these ports. `earlier` are those of the last call; their rules are written again only if some are
-/// missing. Returns the ports whose rules were written or deleted.
+/// Publishes exactly the `wanted` ports. The rules of a port that is the same in `earlier`, the previous call's
+/// argument, are rewritten only if they are missing. Returns the ports whose rules were written or deleted.
 pub(crate) fn set(
     nft: &mut Nft,
     earlier: &IngressPorts,
@@ -44,7 +44,7 @@ pub(crate) fn set(
     let mut races = 0;
     loop {
         create_bases(nft)?;
-        // Elements come before the rules that need them, and go after them.
+        // Add new elements before the rules that need them, and delete stale elements last.
         let (mut changes, stale) = plan_elements(nft, required_elements(wanted, &chains))?;
         changes.extend(plan_chains(nft, &known, &chains, &mut written)?);
         changes.extend(stale);
@@ -56,12 +56,12 @@ pub(crate) fn set(
     }
 }
 
-/// The ports that are published.
+/// Returns the ports that are published.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
     Ok(nft.elements(&[&PORTS])?.iter().filter_map(port_of).collect())
 }
 
-/// Creates what is missing of the sets, and of the rules that do not depend on ports.
+/// Creates the missing sets, and the missing rules that all ingress ports share.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
     let required = Required::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
@@ -76,7 +76,7 @@ fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
     })
 }
 
-/// Makes changes in their order, as many in a transaction as fit.
+/// Commits the changes in order, with as many per transaction as fit.
 fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
     let mut steps = Vec::new();
     for change in changes {
@@ -88,8 +88,8 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
     if steps.is_empty() { Ok(()) } else { nft.commit(&steps) }
 }
 
-/// Plans the changes after which [`PORTS`] leads to exactly the `wanted` chains. `known` chains have the right rules,
-/// if they have any. Adds the ports whose rules change to `written`.
+/// Plans the changes after which [`PORTS`] jumps to exactly the `wanted` chains. A chain that is the same in `known` is
+/// trusted unless it is empty. Adds the ports whose rules change to `written`.
 ///
 /// A chain is created with its first element and deleted with its last one, so [`PORTS`] lists all chains.
 fn plan_chains(
@@ -148,12 +148,12 @@ impl Jumps {
         Self { to_wanted, to_stale }
     }
 
-    /// The jumps to a wanted chain before any change.
+    /// Returns the number of jumps that a wanted chain had before any change.
     fn before(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }
 
-    /// Deletes an element, and with the last one a stale chain.
+    /// Plans to delete an element, and also its chain if this was the last jump to a stale chain.
     fn delete(&mut self, element: Element) -> Change {
         let chain = element.target().unwrap_or_default().to_owned();
         let mut change = vec![Step::DeleteElement(element)];
@@ -167,13 +167,13 @@ impl Jumps {
     }
 }
 
-/// The port of an element of [`PORTS`].
+/// Returns the port of an element of [`PORTS`].
 fn port_of(element: &Element) -> Option<(Protocol, u16)> {
     let [protocol, _, _, _, high, low, ..] = element.key[..] else { return None };
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }
 
-/// The elements of all sets but [`PORTS`].
+/// Returns the elements that the ports need in all sets except [`PORTS`].
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
     let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
     for (&(protocol, number), port) in ports {
@@ -193,7 +193,8 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
     elements
 }
 
-/// Plans the changes that add or replace the `required` elements, and those that delete all others.
+/// Returns two lists of changes: the first adds or replaces the `required` elements, and the second deletes stale
+/// elements.
 fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, Vec<Change>), KernelError> {
     let place = |element: Element| ((element.set.name, element.key.clone()), element);
     let hairpins = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter().filter(is_remote);
@@ -210,7 +211,7 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
         }
     }
     if !new.is_empty() {
-        // No chain with a hook uses this map, so no base has it.
+        // Create the map here: only the chains of ports use it, so it belongs to no `Base`.
         new.insert(0, vec![Step::AddSet(&TARGET_PORTS)]);
     }
     Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))

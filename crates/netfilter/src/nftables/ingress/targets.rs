@@ -1,24 +1,24 @@
-//! The containers of the ports that all hosts of an overlay publish.
+//! The containers to which ingress ports are load-balanced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use model::Protocol;
 
-/// The ports by protocol and number.
+/// The ingress ports, by protocol and port number.
 pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 
-/// The containers of an overlay that have a port of all its hosts: their addresses, with the ports there. Those of
-/// containers on other hosts are ingress addresses.
+/// The containers that serve one ingress port, each with its address and port. A container on another host is listed by
+/// its ingress address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortTargets {
     /// Name of the overlay's bridge.
     pub device: String,
     /// The containers that get new connections. Without any, the port is not published.
     pub targets: BTreeSet<SocketAddr>,
-    /// The containers that only keep their connections.
+    /// The containers that keep their existing connections, but get no new connections.
     pub standby: BTreeSet<SocketAddr>,
-    /// The containers on unreachable hosts. Established connections wait for them.
+    /// The containers on unreachable hosts. Their established connections are kept, in case the host comes back.
     pub unreachable: BTreeSet<SocketAddr>,
     /// Whether a client tries again if a container refuses its TCP connection.
     pub retries: bool,

@@ -1,5 +1,5 @@
-//! Published ports with conditions (`conditionsV4`, `conditionsV6`). Conditions are text for nft(8), so ADD runs that
-//! program. DEL needs only the chain and the rules by their names and comments.
+//! Published ports with conditions (`conditionsV4`, `conditionsV6`). Conditions are written in the syntax of nft(8), so
+//! ADD runs that binary. DEL uses netlink, and finds the chain by its name and the jumps by their comment.
 
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
@@ -8,7 +8,7 @@ use crate::nftables::port_maps::CONDITIONAL;
 use crate::wire::{Nft, Question, Step};
 use system::programs;
 
-/// The chain with the ports of an attachment.
+/// Returns the chain with the ports of an attachment.
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
 }
@@ -17,7 +17,7 @@ fn conditional<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication> {
     publications.iter().copied().filter(|publication| !publication.conditions.is_empty()).collect()
 }
 
-/// Publishes the ports that have conditions. The base exists.
+/// Publishes the ports that have conditions. The chain [`CONDITIONAL`] must exist.
 pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
     let publications = conditional(publications);
     if publications.is_empty() {
@@ -70,7 +70,7 @@ fn rules(owner: &Owner, publication: &Publication) -> String {
     text
 }
 
-/// The handles of the rules that jump to an attachment's ports.
+/// Returns the handles of the rules that jump to an attachment's ports.
 fn jump_handles(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<u64>, KernelError> {
     let rules = nft.rules(INET, CONDITIONAL)?.into_iter();
     Ok(rules.filter(|rule| OwnerTag::read(&rule.comment).as_ref() == Some(tag)).map(|rule| rule.handle).collect())
@@ -91,7 +91,7 @@ pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
     })
 }
 
-/// One sentence if rules are missing.
+/// Returns a message if rules are missing.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
     let publications = conditional(publications);
     let chain = chain_name(&owner.tag());

@@ -1,4 +1,4 @@
-//! Which attachment has published which host port: the elements that store it, and those that follow from it.
+//! Encodes which attachment publishes which host port as map elements, and derives the NAT elements from these entries.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,7 +10,7 @@ use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Key};
 
-/// The number at the end of keys that differ in nothing else.
+/// Encodes the index that distinguishes otherwise equal keys.
 fn number(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
@@ -20,7 +20,8 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// The key of holder number `index` of a host port in `published4` or `published6`.
+/// Returns the key in `published4` or `published6` for the attachment at position `index` among the holders of a host
+/// port.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(&maps(port.family).published, add_port(Key::default(), port.protocol, port.port).bytes(&number(index)))
 }
@@ -33,7 +34,7 @@ pub(super) struct PortRange {
 }
 
 impl PortRange {
-    /// The ranges that cover some ports in ascending order.
+    /// Merges sorted ports into ranges of consecutive ports.
     pub(super) fn cover(ports: impl Iterator<Item = HostPort>) -> Vec<Self> {
         let mut ranges: Vec<Self> = Vec::new();
         for port in ports {
@@ -45,7 +46,7 @@ impl PortRange {
         ranges
     }
 
-    /// The port after the last one.
+    /// Returns the port that follows the end of the range.
     fn next(&self) -> Option<HostPort> {
         Some(HostPort { port: self.last.checked_add(1)?, ..self.first })
     }
@@ -55,13 +56,13 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// The key of range number `index` of an attachment.
+    /// Returns the key in `publishers` for an attachment's range at position `index`.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
         Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))
     }
 
-    /// Range number `index` of an attachment. Its mark has the family in the lower half, and in the upper half how many
-    /// ports follow the first.
+    /// Encodes the range as an attachment's element at position `index`. The mark holds the IP version in its low 16
+    /// bits, and the number of ports after the first in its high 16 bits.
     pub(super) fn element(&self, tag: &OwnerTag, index: usize) -> Element {
         let HostPort { family, protocol, port } = self.first;
         let mark = u32::from(self.last - port) << 16 | if family.is_v6() { 6 } else { 4 };
@@ -69,7 +70,7 @@ impl PortRange {
         Element { data: data.done(), ..Self::slot(tag, index) }
     }
 
-    /// Parses an element.
+    /// Parses an element of `publishers`.
     pub(super) fn read(element: &Element) -> Option<Self> {
         let mark = u32::from_ne_bytes(element.data.get(..4)?.try_into().ok()?);
         let protocol = Protocol::of_number(*element.data.get(4)?)?;
@@ -82,7 +83,7 @@ impl PortRange {
     }
 }
 
-/// The attachment that an element of `publishers` belongs to.
+/// Returns the attachment that an element of `publishers` belongs to.
 pub(super) fn publisher(element: &Element) -> Option<OwnerTag> {
     let word = |at: usize| Some(u32::from_ne_bytes(element.key.get(at * 4..at * 4 + 4)?.try_into().ok()?));
     let digits = |at| Some(format!("{:08x}{:08x}", word(at)?, word(at + 1)?));
@@ -99,13 +100,13 @@ pub(super) struct Entry {
     pub(super) target_port: u16,
     /// The host's interface to the endpoint, or empty if it is unknown.
     pub(super) device: String,
-    /// Whose connections are masqueraded.
+    /// The clients whose connections are masqueraded.
     pub(super) masquerade: Hairpin,
-    /// Only packets that meet conditions are redirected. The rules for them are text of nft(8).
+    /// Whether the port has `conditionsV4` or `conditionsV6`. It is then redirected by rules, not by map elements.
     pub(super) conditional: bool,
-    /// The endpoint has a default route by this network.
+    /// Whether this network gives the container a default route.
     pub(super) has_default_route: bool,
-    /// All hosts of the overlay publish the port, and other containers of it may have it, too.
+    /// Whether this is an ingress port, which several containers of the overlay may share.
     pub(super) ingress: bool,
     /// [`Owner::container_comment`].
     pub(super) comment: String,
@@ -119,7 +120,7 @@ const NO_DEFAULT_ROUTE: u32 = 0x200;
 const INGRESS: u32 = 0x400;
 
 impl Entry {
-    /// The entries for some publications.
+    /// Returns the entries for the given publications.
     pub(super) fn of(owner: &Owner, publications: &[&Publication]) -> Vec<Self> {
         let mut entries: Vec<Self> =
             publications.iter().flat_map(|publication| Self::of_publication(owner, publication)).collect();
@@ -142,7 +143,7 @@ impl Entry {
             masquerade: publication.masquerade,
             conditional: !publication.conditions.is_empty(),
             has_default_route: publication.has_default_route,
-            // An address of this host has the port on this host only.
+            // A port with a hostIP is published only on this host.
             ingress: publication.ingress && port.address().is_none(),
             comment: comment.clone(),
         };
@@ -153,12 +154,13 @@ impl Entry {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
 
-    /// Whether both are the same publication. 6580995 and 1d1cf5d did not store `has_default_route`.
+    /// Whether two entries describe the same publication. Ignores `has_default_route`, which releases before 0.1.0 did
+    /// not store.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         *self == Self { has_default_route: self.has_default_route, ..other.clone() }
     }
 
-    /// Whether two containers publish the same port. With conditions both can have it.
+    /// Whether two different containers compete for the same host port. Ports with conditions never conflict.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.host_port == other.host_port
             && (self.host.is_none() || other.host.is_none() || self.host == other.host)
@@ -172,7 +174,7 @@ impl Entry {
         OwnerTag::read_container_hash(&self.comment) == OwnerTag::read_container_hash(&other.comment)
     }
 
-    /// The published port, for errors: `10.0.0.1:80/tcp`.
+    /// Returns the published port, for errors: `10.0.0.1:80/tcp`.
     pub(super) fn port(&self) -> PublishedPort {
         let HostPort { protocol, port, .. } = self.host_port;
         PublishedPort { protocol, host: self.host, port, target_port: self.target_port }
@@ -183,7 +185,7 @@ impl Entry {
         Redirection { protocol, port, host: self.host, target: (self.target, self.target_port) }
     }
 
-    /// The entry of any element of `published4` or `published6`.
+    /// Parses an element of `published4` or `published6`, including the host port in its key.
     pub(super) fn read_with_key(element: &Element) -> Option<Self> {
         let family = if element.set.name == maps(Family::V6).published.name { Family::V6 } else { Family::V4 };
         let protocol = Protocol::of_number(*element.key.first()?)?;
@@ -191,7 +193,7 @@ impl Entry {
         Self::read(HostPort { family, protocol, port }, element)
     }
 
-    /// The element for holder number `index` of the port.
+    /// Encodes the entry as the element at position `index` among the holders of its port.
     fn element(&self, index: usize) -> Element {
         let unspecified = if self.host_port.family.is_v6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
@@ -213,7 +215,7 @@ impl Entry {
         Element { data: data.done(), comment: self.comment.clone(), ..slot(self.host_port, index) }
     }
 
-    /// Parses an element.
+    /// Parses the value of an element of `published4` or `published6`.
     pub(super) fn read(host_port: HostPort, element: &Element) -> Option<Self> {
         let length = if host_port.family.is_v6() { 16 } else { 4 };
         let (host, rest) = element.data.split_at_checked(length)?;
@@ -240,7 +242,7 @@ impl Entry {
         })
     }
 
-    /// The element that redirects packets: from everywhere, or only from the endpoint's own network.
+    /// Returns the map element that redirects the packets of `clients` to the endpoint.
     fn redirect(&self, clients: Clients) -> Element {
         let maps = maps(self.host_port.family);
         let map = match (clients, self.host) {
@@ -262,7 +264,7 @@ impl Entry {
         Element { data: data.done(), comment: self.comment.clone(), ..Element::new(map, key) }
     }
 
-    /// The element that masquerades connections.
+    /// Returns the element that masquerades connections.
     fn masquerade_element(&self) -> Option<Element> {
         let maps = maps(self.host_port.family);
         let set = match self.masquerade {
@@ -289,12 +291,12 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// All elements that follow from the entries of one host port.
+/// Derives all set elements from the entries of one host port.
 ///
-/// Several attachments of a container may have the same port. The first one with a default route gets the packets from
-/// everywhere. The others get those from their own networks, and the next one takes over when it is deleted.
+/// Several attachments of a container may publish the same port. The first attachment with a default route serves all
+/// clients, except that each other attachment serves its own network. If the first is deleted, the next takes over.
 ///
-/// The entry of another container waits as long as an earlier one has the port at all its addresses.
+/// Another container's entry stays inactive as long as an earlier entry covers its host address.
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {

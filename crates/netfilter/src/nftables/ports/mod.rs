@@ -1,8 +1,7 @@
 //! Published ports ([`Intent::Publish`](model::Intent)) in table `inet cnm`.
 //!
-//! The maps `published4` and `published6` say which attachment has which host port. All other elements follow from
-//! them, so ADD and DEL replace the elements that follow from the entries before by those that follow from the entries
-//! after.
+//! The maps `published4` and `published6` record which attachment has which host port. All other elements are derived
+//! from these entries. ADD and DEL derive the elements for the old and for the new entries, and apply the difference.
 
 pub(crate) mod conditions;
 mod entry;
@@ -21,12 +20,13 @@ use crate::nftables::required::Required;
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Nft};
 
-/// Ports in one transaction. Each needs about four messages, and a send must fit into the socket's buffer (208 KiB).
+/// The number of ports per transaction. Each port needs about four messages, and a send must fit into the socket's
+/// buffer (208 KiB).
 const PORTS: usize = 64;
-/// How often CHECK looks again because something has changed meanwhile.
+/// How often CHECK repeats its comparison if the ruleset changes while it reads.
 const TRIES: usize = 40;
 
-/// The entries that must exist, by host port.
+/// Returns the entries that must exist, by host port.
 fn wanted(owner: &Owner, publications: &[&Publication]) -> Entries {
     let mut wanted = Entries::new();
     for entry in Entry::of(owner, publications) {
@@ -39,13 +39,14 @@ fn base() -> Required {
     Required::of_bases(&[&BASE])
 }
 
-/// The elements of `publishers` for some port ranges of an attachment. `first` is the number of the first range.
+/// Returns the elements of `publishers` for the given port ranges of an attachment. `first` is the number of the first
+/// range.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first..).map(move |(range, index)| range.element(tag, index))
 }
 
-/// Publishes ports. Returns all redirections of the same host ports, also those of other
-/// attachments.
+/// Publishes an attachment's ports. Returns all redirections of these host ports, including other attachments'
+/// redirections.
 pub(crate) fn install(
     nft: &mut Nft,
     owner: &Owner,
@@ -58,7 +59,7 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // The number of the attachment's port ranges, and the ports that were in them before.
+    // How many ranges the attachment has in `publishers`, and which ports were listed before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
     for some in ports.chunks(PORTS) {
@@ -111,13 +112,13 @@ fn add_own(holders: &mut Vec<Entry>, tag: &OwnerTag, wanted: &[Entry], may_wait:
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // The container keeps its place before those that wait.
+    // The container keeps its position ahead of other containers that wait for the port.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let behind = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // Other hosts cannot know that an ingress port waits.
+        // Ingress ports cannot wait: other hosts would not know that the port is inactive.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(conflict(entry, holder));
@@ -137,7 +138,8 @@ fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
     KernelError::new(format!("publish port {} of the host", entry.port()), EADDRINUSE, message)
 }
 
-/// Fails if another container has one of the ports. Rules of iptables would take it away, because they come first.
+/// Fails if another container publishes one of the ports in nftables. The iptables backend checks this, because its
+/// rules run first and would take over the port.
 pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let wanted = wanted(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
@@ -157,21 +159,21 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes the published ports of an attachment, and returns their redirections. If there are none, this is one
-/// question.
+/// Deletes an attachment's published ports, and returns their redirections. Needs only one send if there are no ports.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
     let mut deleted = Vec::new();
     while !try_delete(nft, tag, &mut deleted)? {}
     Ok(deleted)
 }
 
-/// Returns false if another call changes the same attachment. Then its ranges must be read again.
+/// Deletes an attachment's ports. Returns false if a concurrent call has changed its ranges, so that the caller must
+/// retry.
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
     let nothing = Required::default();
     let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &nothing, tag, 0, &[])?;
 
-    // The last ranges are deleted first. They are read from the first one on, so the next call finds the rest after a
-    // crash.
+    // Delete the ranges from the end. Readers start at index 0 and stop at the first gap, so the next call finds the
+    // remaining ranges after a crash.
     while !ranges.is_empty() {
         let mut count = 0;
         let fitting = ranges.iter().rev().take_while(|range| {
@@ -226,10 +228,10 @@ pub(crate) fn remove_invalid(
     Ok(deleted)
 }
 
-/// A port of the host that a container has.
+/// A host port that a container publishes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldPort {
-    /// The protocol.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The host's port.
     pub port: u16,
@@ -237,11 +239,11 @@ pub struct HeldPort {
     pub target: SocketAddr,
     /// The host's interface to the container, or empty if it is unknown.
     pub device: String,
-    /// All hosts of the overlay publish the port.
+    /// Whether all hosts of the overlay publish the port.
     pub ingress: bool,
 }
 
-/// The ports of all containers on this host.
+/// Returns the ports of all containers on this host.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<HeldPort>, KernelError> {
     let port = |entry: Entry| HeldPort {
         protocol: entry.host_port.protocol,
@@ -253,12 +255,12 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<HeldPort>, KernelError> {
     Ok(list_entries(nft)?.into_iter().map(port).collect())
 }
 
-/// Where the ports of all containers on this host lead.
+/// Lists the redirections of all containers on this host.
 pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, KernelError> {
     Ok(list_entries(nft)?.iter().map(Entry::redirection).collect())
 }
 
-/// The attachments that have published ports, some more than once.
+/// Returns the attachments that have published ports, some more than once.
 pub(crate) fn list_users(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let user = |entry: Entry| RuleOwner::of_comment(&entry.comment, &entry.device, Some(entry.target));
     let mut users = Vec::from_iter(list_entries(nft)?.into_iter().filter_map(user));
@@ -271,7 +273,7 @@ fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
     Ok(elements.iter().filter_map(Entry::read_with_key).collect())
 }
 
-/// One sentence for each object that is missing or different.
+/// Returns a message for each object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
     let wanted = wanted(owner, publications);
     if wanted.is_empty() {
@@ -283,7 +285,7 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     for _ in 0..TRIES {
         let registry = Registry::read(nft, &base(), &owner.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
-        // A difference may be a change between two questions.
+        // If the generation has changed, a concurrent transaction may have caused the differences. Then compare again.
         if differences.is_empty() || nft.generation()? == registry.seen.generation {
             break;
         }

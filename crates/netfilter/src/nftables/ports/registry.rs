@@ -12,19 +12,19 @@ use crate::nftables::ruleset::{self, Seen};
 use crate::redirection::HostPort;
 use crate::wire::{Answer, Element, Nft, Question, Step};
 
-/// Elements that the first send asks for. Most attachments have few port ranges, and most ports one holder.
+/// How many ranges and holders the first send requests. Most attachments have few ranges, and most ports one holder.
 const RANGES: usize = 4;
 const HOLDERS: usize = 2;
 
-/// The attachments that have published some ports.
+/// The holders of each host port, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
-/// What exists for an attachment and some ports.
+/// The kernel's current records for one attachment and a list of host ports.
 pub(super) struct Registry {
     pub(super) seen: Seen,
-    /// The port ranges of the attachment, from the one that was asked for.
+    /// The attachment's port ranges, starting at the requested index.
     pub(super) ranges: Vec<PortRange>,
-    /// The attachment has ports with conditions.
+    /// Whether the attachment has ports with conditions.
     pub(super) has_conditions: bool,
     pub(super) entries: Entries,
 }
@@ -61,13 +61,14 @@ impl Registry {
         Ok(Self { seen, ranges, has_conditions, entries })
     }
 
-    /// The ports in the ranges.
+    /// Returns the ports in the ranges.
     pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
 }
 
-/// The elements in consecutive slots, up to the first empty one. `found` are the answers for the first slots.
+/// Reads the elements with consecutive indexes, up to the first gap. `found` holds the first elements, which the caller
+/// has already requested.
 fn read_slots(
     nft: &mut Nft,
     mut found: Vec<Option<Element>>,
@@ -95,13 +96,13 @@ pub(super) fn ask<'a>(
     Ok(nft.ask(&questions)?.answers.into_iter().map(Answer::element).collect())
 }
 
-/// Set and key, which no two elements have in common.
+/// Returns the name of the set and the key, which together identify an element.
 fn identity(element: &Element) -> (&'static str, Vec<u8>) {
     (element.set.name, element.key.clone())
 }
 
-/// The elements that follow from some entries. Two host ports may lead to one port of an endpoint, so some follow
-/// twice.
+/// Derives the set elements for `entries`. Removes the duplicates that arise if two host ports lead to the same port of
+/// an endpoint.
 pub(super) fn expected(entries: &Entries) -> Vec<Element> {
     let mut all: Vec<Element> = entries.values().flat_map(|list| elements(list)).collect();
     let mut seen = HashSet::with_capacity(all.len());
@@ -109,8 +110,8 @@ pub(super) fn expected(entries: &Entries) -> Vec<Element> {
     all
 }
 
-/// The steps that replace the elements `before` by `after`. If `is_uncertain`, the kernel is asked which of them exist,
-/// because another program may have changed some.
+/// Returns the steps that replace the elements `before` by `after`. If `is_uncertain`, the kernel is asked which of
+/// them exist, because another program may have changed some.
 pub(super) fn replace(
     nft: &mut Nft,
     before: Vec<Element>,

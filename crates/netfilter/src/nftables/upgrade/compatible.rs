@@ -1,5 +1,5 @@
-//! Upgrades the layouts 2 (22bfaad) and 3 (0.2.0). Their names and elements stay. Some base chains get other rules, and
-//! masqueraded subnets get their filter.
+//! Upgrades the layouts 2 (0.1.0) and 3 (0.2.0). All names and elements stay. Some base chains get new rules, and
+//! masqueraded subnets are added to the forward filter.
 
 use model::KernelError;
 
@@ -11,7 +11,7 @@ use crate::nftables::{
 };
 use crate::wire::{Nft, Step, Table};
 
-/// The features whose base chains have changed, or that need one that has.
+/// The features whose base chains have changed since layout 2, or that depend on a changed feature.
 static CHANGED: [&Base; 6] = [
     &forward_filter::MINIMAL_BASE,
     &gateway_mode::BASE,
@@ -21,7 +21,7 @@ static CHANGED: [&Base; 6] = [
     &router_advertisements::BASE,
 ];
 
-/// The steps that replace the rules of the base chains that exist, and create what is new.
+/// Returns the steps that replace the rules of the base chains that exist, and create what is new.
 pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
     let existing = nft.chains(Some(table))?;
     let exists = |name: &str| existing.iter().any(|chain| chain.name == name);

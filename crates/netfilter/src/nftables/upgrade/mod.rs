@@ -1,5 +1,4 @@
-//! Upgrades the tables of an outdated layout: layout 1, which the releases 6580995 and 1d1cf5d create, layout 2 of
-//! 22bfaad, or layout 3 of 0.2.0.
+//! Upgrades cnm's tables from an outdated layout: 1 (0.1.0-alpha and 0.1.0-beta), 2 (0.1.0) or 3 (0.2.0).
 //!
 //! Objects in the kernel stay when the binary is replaced, and connections depend on them. So an upgrade is one
 //! transaction. From layout 1, it replaces all chains and sets, except the sets of published ports.
@@ -26,7 +25,7 @@ use crate::nftables::{
 };
 use crate::wire::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
 
-/// The beginning of the names of all versions. Layout 1 has no such chain.
+/// The prefix of the version chains' names. Layout 1 has no version chain.
 const VERSIONS: &str = "layout-";
 
 /// The chain against forged loopback addresses in the layouts 1 to 3. Every forwarded packet passes it.
@@ -61,8 +60,8 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
 /// The maps of layout 1 that have the elements of [`USERS`].
 const LAYOUT_1_USERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
-/// Sets that have other names in layout 1, and those that take over their elements. Without one, the elements follow
-/// from the shared chains.
+/// The sets that have other names in layout 1, each with the set that inherits its elements. `None` means that the
+/// elements are derived from the shared chains instead.
 static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (INET, "masq4", None),
     (INET, "masq6", None),
@@ -87,11 +86,11 @@ static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
 /// Addresses in zones of firewalld in layout 1, one for each container.
 static LAYOUT_1_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
-/// Whether our tables exist, and whether they have the current version.
+/// The requests that show whether cnm's tables exist, and whether they have the current layout.
 pub(crate) const QUESTIONS: [Question<'static>; 4] =
     [Question::Table(INET), Question::Chain(INET, VERSION), Question::Table(BRIDGE), Question::Chain(BRIDGE, VERSION)];
 
-/// The tables whose layout is outdated. `answers` are those to [`QUESTIONS`].
+/// Returns the tables whose layout is outdated, given the kernel's replies to [`QUESTIONS`].
 pub(crate) fn outdated_tables(answers: &[Answer]) -> impl Iterator<Item = Table> {
     let tables = TABLES.into_iter().zip(answers.chunks(2));
     tables.filter(|(_, answers)| matches!(answers, [Answer::Table { .. }, Answer::Absent])).map(|(table, _)| table)
@@ -110,7 +109,7 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
 }
 
 /// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's
-/// settings. The table's comment says it, which the kernel never changes.
+/// settings. The table's comment shows its creator, because the kernel never changes that comment.
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
     let Ok((_, view)) = Nft::open(&[Question::Table(INET)]) else { return false };
@@ -118,8 +117,8 @@ pub fn is_settings_upgrade_pending() -> bool {
     is_old && !Path::new(UPGRADE_STAMP).exists()
 }
 
-/// Upgrades all of our tables. This also finds chains that a plugin of 6580995 or 1d1cf5d has created since the last
-/// upgrade, because it was still running.
+/// Upgrades all of cnm's tables, even if they have the current version. A plugin of 0.1.0-alpha or 0.1.0-beta that was
+/// still running may have created old chains after the last upgrade.
 pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
     let exist = nft.ask(&TABLES.map(Question::Table))?.answers;
     let tables = TABLES.into_iter().zip(exist).filter(|(_, answer)| answer.exists());
@@ -157,23 +156,23 @@ fn parse_name(name: &str) -> Option<SharedChain> {
     SharedChain::parse(name, &KINDS).or_else(|| parse_layout_1_name(name))
 }
 
-/// What a table should have, and what has to be deleted before.
+/// The plan for replacing a table's content: the old objects to delete, and the new objects to create.
 #[derive(Default)]
 struct Upgrade {
     has_version: bool,
     has_compatible_version: bool,
     has_layout_1_names: bool,
-    /// Names of chains.
+    /// The names of the chains to delete.
     old_chains: Vec<String>,
-    /// Names of sets.
+    /// The names of the sets to delete.
     old_sets: Vec<String>,
-    /// Its elements are those that do not follow from the shared chains.
+    /// The objects to create. `new.elements` omits the elements that are derived from the shared chains.
     new: Required,
     overlays: Vec<Overlay>,
 }
 
 impl Upgrade {
-    /// Chains of other programs stay, and those with rules of others ([`Base::open_chains`]).
+    /// Selects the chains to replace. Other programs' chains and the [`Base::open_chains`] stay.
     fn replace_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
@@ -201,7 +200,8 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Sets of other programs stay, and those of published ports, which may have thousands of elements.
+    /// Selects the sets to replace. Other programs' sets stay, and so do the sets of published ports, which may have
+    /// thousands of elements.
     fn replace_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         for (name, stored) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
@@ -228,13 +228,14 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Each address gets accept rules, and leaves firewalld's zone when these are deleted.
+    /// Converts layout 1's list of addresses in firewalld zones. Each address gets a record for accept rules, and
+    /// leaves its zone when that record is deleted.
     fn take_over_addresses(&mut self, addresses: Vec<Element>) {
         for address in addresses {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
-            // firewalld's table has another handle, so the next ADD of the address adds it again.
+            // Handle 0 matches no table of firewalld, so the next ADD adds the address to the zone again.
             self.new.elements.push(forwarding::zoned_element(0, &Member::Source(subnet.into())));
             let chain = SharedChain::of_subnet(&forwarding::ACCEPT, "", subnet.into());
             self.new.elements.push(chain.user(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
@@ -249,23 +250,24 @@ impl Upgrade {
         }
     }
 
-    /// Their networks may lack what 22bfaad and later releases create, so the comments mark them as outdated.
+    /// Converts the owners of shared chains. Their comments mark them as outdated, because their networks may lack
+    /// rules that 0.1.0 and later releases create.
     fn take_over_users(&mut self, users: Vec<Element>) {
         for user in users {
             let Some(chain) = user.target().and_then(parse_name) else { continue };
             let hash = Key::default().bytes(&user.key[..8]);
             let new = chain.user(hash, OwnerTag::outdated_comment(&user.comment));
-            // The table may have been loaded from a file.
+            // Do not add the writer mark: the old element may come from a saved ruleset.
             self.new.elements.push(Element { has_writer_mark: user.has_writer_mark, ..new });
             self.add_chain(chain);
         }
     }
 
-    /// The steps of the transaction.
+    /// Returns the steps of the transaction.
     fn plan(self, nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
         let Self { old_chains, old_sets, new: Required { bases, chains, elements }, overlays, .. } = self;
         let mut steps = Vec::new();
-        // What refers to a chain or a set is deleted before it.
+        // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
         steps.extend(old_chains.iter().map(|name| Step::FlushChain(table, name.clone())));
         steps.extend(old_sets.iter().map(|name| Step::FlushSet(table, name.clone())));
         steps.extend(old_sets.into_iter().map(|name| Step::DeleteSet(table, name)));

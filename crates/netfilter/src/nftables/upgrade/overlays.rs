@@ -1,7 +1,7 @@
-//! The overlays of 1d1cf5d, in which one chain looks up the hosts of all of them.
+//! Upgrades the VXLAN rules of 0.1.0-beta, in which all overlays share one chain and the same sets of hosts.
 //!
-//! The `overlay-agent` of that release goes on writing hosts to these sets until it is restarted. So they are replaced
-//! when a later one starts, or by any plugin if no overlay needs the agent.
+//! That release's `overlay-agent` writes to these sets until it is restarted. So a newer agent replaces them when it
+//! starts. A plugin replaces them only if no overlay uses the agent.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
@@ -20,15 +20,15 @@ static HOSTS6: Set = set("vxlan_hosts6", &[DataType::Port, DataType::Mark, DataT
 static DEVICES: Set = set("vxlan_devices", &[DataType::Ifname, DataType::Port, DataType::Mark]);
 static UNDERLAYS6: Set = set("vxlan_underlays6", &[DataType::Ifname, DataType::Port, DataType::Mark]);
 
-/// In the order of [`Senders::sets`].
+/// The old sets of senders, in the order of [`Senders::sets`].
 const SENDERS: [&Set; 4] = [&HOSTS4, &HOSTS6, &DEVICES, &UNDERLAYS6];
 
-/// Whether a network has an overlay of 1d1cf5d.
+/// Whether a network has an overlay of 0.1.0-beta.
 pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
-/// Deletes the overlays of a network. They come first, because `overlay-agent` adds hosts as long as they exist.
+/// Deletes a network's overlays, then their senders. In the other order, `overlay-agent` could add hosts again.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
@@ -44,7 +44,7 @@ pub(crate) enum Caller {
     Other,
 }
 
-/// Replaces the overlays of 1d1cf5d. Only `overlay-agent` replaces those whose hosts it finds.
+/// Replaces the VXLAN rules of 0.1.0-beta. If an overlay gets its hosts from `overlay-agent`, only the agent may do so.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
@@ -65,7 +65,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
             steps.extend(overlay.create(nft)?);
             for (old_set, new_set) in SENDERS.into_iter().zip(Senders::of(overlay).sets()) {
                 for Element { key, .. } in senders.iter().filter(|sender| sender.set.name == old_set.name) {
-                    // The place of the overlay is before a host, and behind an interface.
+                    // In the old keys, port and VNI come before a host's address, but after an interface name.
                     if let Some(sender) = key.strip_prefix(&place[..]).or_else(|| key.strip_suffix(&place[..])) {
                         steps.push(Step::AddElement(Element::new(new_set, Key::default().bytes(sender))));
                     }
