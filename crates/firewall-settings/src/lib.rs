@@ -97,7 +97,7 @@ fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
         let words: Vec<&str> = table.split_whitespace().collect();
         match words.strip_prefix(&["table"]).unwrap_or(&words) {
             [_, name] if name.starts_with("firewalld") => {
-                return Err(root.key_error(key, "firewalld gets no rules; choose a zone with the key firewalldZone"));
+                return Err(root.key_error(key, "firewalld is configured by zones; set firewalldZone in the network"));
             }
             [family @ ("ip" | "ip6" | "inet"), name] => tables.push(format!("table {family} {name}")),
             _ => {

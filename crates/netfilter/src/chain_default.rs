@@ -83,7 +83,7 @@ impl ChainDefault {
         if index >= self.start {
             return Some("after a rule that refuses every packet");
         }
-        (index < self.last_explicit?).then_some("before rules that must decide first")
+        (index < self.last_explicit?).then_some("before the host's own rules, and overrides them")
     }
 }
 

@@ -123,7 +123,7 @@ impl Conntrack {
         match self.socket.dump(fill, each) {
             // The kernel cannot list connections (no CONFIG_NF_CT_NETLINK).
             Err(refusal) if refusal.errno == EINVAL => Ok(Vec::new()),
-            found => found.map_err(|refusal| refused(format!("list the connections by {protocol}"), refusal)),
+            found => found.map_err(|refusal| refused(format!("list the tracked {protocol} connections"), refusal)),
         }
     }
 

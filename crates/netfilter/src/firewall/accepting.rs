@@ -66,8 +66,8 @@ impl HostFirewall {
             ForwardingBackend::Iptables => self.usable(Backend::Iptables),
             ForwardingBackend::Firewalld if self.has_firewalld() => Ok(()),
             ForwardingBackend::Firewalld => {
-                let message = "its name is not on the system's D-Bus; start it (systemctl start firewalld), or choose \
-                             another backend";
+                let message = "it is not running (its name is not on the system's D-Bus); start it \
+                               (systemctl start firewalld), or choose another backend";
                 Err(KernelError::other("use firewalld", message))
             }
         }

@@ -115,7 +115,7 @@ fn find_differences(
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
         if !delete_chains(tables, accepts)?.is_empty() {
-            differences.push(format!("it accepts {}, although it is in forbiddenTables", accepts[0].subnet));
+            differences.push(format!("accepts {}, although the table is in forbiddenTables", accepts[0].subnet));
         }
         return Ok(differences);
     }
@@ -127,7 +127,7 @@ fn find_differences(
             0 => "is missing",
             1..USES => "has lost rules",
             _ if uses == USES || outdated_rules(tables, accept)?.is_empty() => continue,
-            _ => "decides before the rules of the host",
+            _ => "opens published ports before the host's own rules can block them",
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }

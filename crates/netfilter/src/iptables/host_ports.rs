@@ -176,8 +176,8 @@ impl<'a> Planner<'a> {
         if let SetMark::Chain(name) = &self.publication.mark
             && !tables.has_chain(NAT, name)?
         {
-            let message =
-                "externalSetMarkChain must exist before; which program creates it (kube-proxy: KUBE-MARK-MASQ)?";
+            let message = "externalSetMarkChain names a chain that does not exist; start the program that creates it \
+                 (kube-proxy for KUBE-MARK-MASQ), or remove the key";
             return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
         }
 
@@ -270,8 +270,8 @@ impl<'a> Planner<'a> {
                     others.is_taken = true;
                 } else if unconditional && self.publication.conditions.is_empty() {
                     let message = format!(
-                        "port {}/{} is published by another container ({holder}); choose another hostPort or hostIP, or \
-                         delete that one (DEL, or GC if it is gone)",
+                        "port {}/{} is published by another container ({holder}); choose another hostPort or hostIP, \
+                         or remove that container; if it no longer exists, run `cnm prune NETWORK`",
                         port.port, port.protocol
                     );
                     return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));

@@ -43,7 +43,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, found: &Element) -
 pub(super) fn owner_conflict(wanted: &Element, found: &Element) -> KernelError {
     let holder = if found.comment.is_empty() { "an unknown program" } else { &found.comment };
     let message = format!(
-        "it belongs to {holder}; requested by {}; if that attachment no longer exists, delete it (DEL or GC) first",
+        "it belongs to {holder}; requested by {}; disconnect the other container first (DEL or GC); if it no \
+         longer exists, run `cnm prune NETWORK`",
         wanted.comment
     );
     KernelError::new(format!("add element {wanted} to {}", wanted.set), EEXIST, message)

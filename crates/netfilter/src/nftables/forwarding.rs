@@ -49,8 +49,8 @@ const ISOLATED_KIND: ChainKind = ChainKind {
     rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
     elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
     purpose: "apply the ingress policy",
-    conflict: "chain {other} of {networks} does it; \"ingressPolicy\" must be the same for all networks on a bridge, and \
-               cannot change while a network has endpoints",
+    conflict: "chain {other} of {networks} applies another policy; \"ingressPolicy\" must be the same for all \
+               networks on a bridge, and cannot change while containers are connected",
 };
 
 fn drop_to_bridges(reason: &str) -> Rule {

@@ -99,7 +99,7 @@ const fn kind(
         rules,
         elements,
         purpose: "limit connections to {device}",
-        conflict: "chain {other} of {networks} does it; \"gatewayModeIPv4\" and \"gatewayModeIPv6\" must be the same for \
-                   all networks on a bridge, and cannot change while a network has endpoints",
+        conflict: "chain {other} of {networks} applies another mode; \"gatewayModeIPv4\" and \"gatewayModeIPv6\" must \
+                   be the same for all networks on a bridge, and cannot change while containers are connected",
     }
 }

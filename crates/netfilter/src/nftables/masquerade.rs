@@ -67,8 +67,8 @@ pub(super) static BESIDE_IPTABLES: ChainKind = ChainKind {
     ..SUBNET
 };
 
-const CONFLICT: &str = "chain {other} of {networks} overlaps; give each network a bridge or a subnet of its own; a subnet and its \
-                        outbound address cannot change while its network has endpoints";
+const CONFLICT: &str = "chain {other} of {networks} overlaps; give each network a bridge or a subnet of its own; a \
+                        subnet and its outbound address cannot change while containers are connected";
 
 /// Returns the chain that masquerades a subnet. `outbound` is the source address to use instead of the outgoing
 /// interface's address.

@@ -126,7 +126,7 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
             let difference = if is_untouched && !existing.is_empty() {
                 format!("accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables")
             } else if existing.len() > wanted.len() {
-                format!("accepts connections to {subnet} that only its own rules may accept")
+                format!("accepts connections to {subnet} by surplus rules from cnm; see acceptPublishedPorts")
             } else if let Some(place) = existing.iter().find_map(|index| default.find_misplacement(*index)) {
                 format!("accepts {subnet} {place}")
             } else if default.refuses && existing.len() < wanted.len() {

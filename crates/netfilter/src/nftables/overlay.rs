@@ -31,5 +31,6 @@ pub(super) static OVERLAY: ChainKind = ChainKind {
     },
     elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
     purpose: "separate {device} from other overlays",
-    conflict: "its element jumps to chain {other} of {networks}; delete that element",
+    conflict: "the bridge's map element jumps to chain {other} of {networks}; find the element with \
+               `nft list table inet cnm`, and delete it",
 };

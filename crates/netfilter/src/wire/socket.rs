@@ -164,9 +164,11 @@ impl Nft {
         match self.send(generation, steps, SendMode::Commit)? {
             Outcome::Acknowledged => Ok(()),
             Outcome::NoReply => Err(KernelError::other("change nf_tables", "the kernel did not answer")),
-            Outcome::Refused { index: 0, refusal } if refusal.errno == ERESTART => {
-                Err(KernelError::new("change nf_tables", ERESTART, "another program keeps changing it"))
-            }
+            Outcome::Refused { index: 0, refusal } if refusal.errno == ERESTART => Err(KernelError::new(
+                "change nf_tables",
+                ERESTART,
+                "another program keeps changing the rules; try again",
+            )),
             Outcome::Refused { index, refusal } => {
                 let step = index.checked_sub(1).and_then(|index| steps.get(index));
                 let what = step.map_or_else(|| "commit the changes of nf_tables".into(), Step::describe);

@@ -105,7 +105,8 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
         vec![chain.device_element(if is_v6 { &TO6 } else { &TO4 })]
     },
     purpose: "publish the ports of {device} on all hosts",
-    conflict: "its element jumps to chain {other} of {networks}; delete that element",
+    conflict: "the bridge's map element jumps to chain {other} of {networks}; find the element with \
+               `nft list table inet cnm`, and delete it",
 };
 
 /// Whether the host has an overlay with `ingress`.

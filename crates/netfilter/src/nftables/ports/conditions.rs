@@ -36,7 +36,7 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     let result = programs::find("nft", "nftables").and_then(|nft| programs::run(&nft, &["-f", "-"], &script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
-            "{}; are conditionsV4 and conditionsV6 matches of nft, one word in each string?",
+            "{}; conditionsV4 and conditionsV6 must be matches in the syntax of nft, with one word in each string",
             error.message
         ),
         what: "publish ports with conditions".into(),

@@ -79,7 +79,7 @@ pub(crate) fn install(
                 }
                 listed = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
-                return Err(KernelError::other("publish ports", "the attachment was deleted meanwhile"));
+                return Err(KernelError::other("publish ports", "the container was disconnected at the same time"));
             }
 
             let before = expected(&registry.entries);
@@ -131,8 +131,8 @@ fn add_own(holders: &mut Vec<Entry>, tag: &OwnerTag, wanted: &[Entry], may_wait:
 fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
     let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
     let message = format!(
-        "port {} is published by another container ({name}); choose another hostPort or hostIP, or delete that \
-         container (DEL, or GC if it no longer exists)",
+        "port {} is published by another container ({name}); choose another hostPort or hostIP, or remove that \
+         container; if it no longer exists, run `cnm prune NETWORK`",
         holder.port()
     );
     KernelError::new(format!("publish port {} of the host", entry.port()), EADDRINUSE, message)
