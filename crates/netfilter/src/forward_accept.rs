@@ -67,6 +67,16 @@ impl ForwardAccept {
         }
     }
 
+    /// Returns the rules that accept connections to the published ports of a single address, on any interface.
+    pub(crate) fn of_address(address: IpNet) -> Self {
+        Self::new(&address.to_string(), None, address, InboundConnections::Redirected)
+    }
+
+    /// Returns the name of the iptables chain that accepts new connections to the subnet.
+    pub(crate) fn inbound_chain(&self) -> String {
+        self.chain.replacen("CNM-", "CNM-IN-", 1)
+    }
+
     pub(crate) fn family(&self) -> Family {
         Family::of(self.subnet.addr())
     }

@@ -20,6 +20,7 @@ mod sandbox_monitor;
 mod socket;
 #[cfg(test)]
 mod testing;
+mod upgrade;
 mod wire;
 
 pub use conntrack::IsOwnAddress;

@@ -6,7 +6,6 @@ use model::{Backend, Family, Intent, KernelError, Owner};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
-use crate::firewall::upgrade::upgrade_accepts;
 use crate::firewalld::ZoneMembers;
 use crate::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::iptables::{accept, programs};
@@ -15,6 +14,7 @@ use crate::nftables::forwarding::has_other_setting;
 use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::Installed;
 use crate::nftables::{Required, modules, ruleset, upgrade};
+use crate::upgrade::accepts::upgrade_accepts;
 use crate::wire::{Answer, Nft, cache};
 
 /// The firewall of the network namespace in which it is first used.

@@ -8,7 +8,6 @@ mod publishing;
 mod refusals;
 mod stale;
 mod uninstall;
-mod upgrade;
 mod zones;
 
 pub use host::HostFirewall;

@@ -6,7 +6,7 @@
 use model::{Family, KernelError};
 
 use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
-use crate::iptables::change::{Change, ListedRule};
+use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
 use crate::iptables::nf_tables_variant;
@@ -15,6 +15,7 @@ use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{Match, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::nftables::forwarding::{setting_questions, with_answered_settings, with_settings};
+use crate::upgrade::outdated_rules::outdated_subnet_rules;
 use crate::wire::{Answer, Nft, Question, Step};
 
 /// The kernel's use count of a complete subnet chain: its two rules, and the jump to it.
@@ -36,12 +37,6 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
         RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule: responses },
         RequiredRule::last(FILTER, CNI_FORWARD, &format!("{} -j {chain}", comment(&accept.comment))),
     ]
-}
-
-/// Lists the rules by which versions before 0.3.0 accept new connections in a subnet's `CNM-…` chain.
-fn outdated_rules(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<ListedRule>, KernelError> {
-    let outdated = [None, Some(Match::Redirected)].map(|state| accept_rule(accept, state));
-    tables.rules(FILTER, &accept.chain, &|rule| outdated.contains(rule))
 }
 
 /// Returns the questions whose answers [`compare`] needs.
@@ -126,7 +121,7 @@ fn find_differences(
         let problem = match uses {
             0 => "is missing",
             1..USES => "has lost rules",
-            _ if uses == USES || outdated_rules(tables, accept)?.is_empty() => continue,
+            _ if uses == USES || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
@@ -207,7 +202,7 @@ fn create_missing(
 }
 
 /// Plans the changes that create or correct the subnets' accept rules, and create the missing `entry` rules.
-fn correct(
+pub(crate) fn correct(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
     mut entry: Vec<RequiredRule>,
@@ -217,23 +212,10 @@ fn correct(
     let missing = tables.missing(entry)?;
     changes.extend(tables.create(missing)?);
     for accept in accepts {
-        changes.extend(outdated_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
+        changes.extend(outdated_subnet_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
     }
     Change::delete_last(&mut changes);
     Ok(changes)
-}
-
-/// Plans to replace the [outdated rules](outdated_rules) in the chains of these subnets.
-pub(crate) fn upgrade(
-    tables: &mut Tables<'_>,
-    family: Family,
-    accepts: &[ForwardAccept],
-) -> Result<Vec<Change>, KernelError> {
-    let mut outdated = Vec::new();
-    for accept in accepts.iter().filter(|accept| accept.family() == family) {
-        outdated.extend(outdated_rules(tables, accept)?.first().map(|_| accept));
-    }
-    if outdated.is_empty() { Ok(Vec::new()) } else { correct(tables, &outdated, Vec::new()) }
 }
 
 /// Returns the comments of the rules that jump to the chains of subnets.

@@ -9,15 +9,14 @@ use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
-use crate::forward_accept::{
-    ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept, InboundConnections,
-};
+use crate::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::inbound::{self, Correction, Forward};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
-use crate::iptables::rule::{Match, Rule, Target, comment, quote};
+use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
+use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 use crate::wire::{Answer, Nft, Question, Verdict};
 
 /// The chain that says who owns an address.
@@ -47,41 +46,6 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
         ),
         RequiredRule::last(FILTER, CNI_FORWARD, &format!("-s {address} -j ACCEPT")),
     ]
-}
-
-/// Accepts the connections to published ports of an address. The reference plugin does not do that.
-fn published(address: IpNet) -> ForwardAccept {
-    ForwardAccept::new(&address.to_string(), None, address, InboundConnections::Redirected)
-}
-
-/// Returns the rule in `CNI-FORWARD` by which versions before 0.3.0 open the published ports of an address.
-fn outdated_rule(address: IpNet) -> Rule {
-    inbound::accept_rule(&published(address), Some(Match::Redirected))
-}
-
-/// Returns the [outdated rules](outdated_rule) of all addresses.
-fn outdated_rules(tables: &mut Tables<'_>) -> Result<Vec<(IpNet, ListedRule)>, KernelError> {
-    let address =
-        |rule: &Rule| Some(rule.destination.as_ref()?.value).filter(|address| *rule == outdated_rule(*address));
-    let rules = tables.rules(FILTER, CNI_FORWARD, &|rule| address(rule).is_some())?;
-    Ok(rules.into_iter().filter_map(|listed| Some((address(&listed.rule)?, listed))).collect())
-}
-
-/// Plans to replace up to `count` [outdated rules](outdated_rule) of addresses that have an owner.
-pub(crate) fn upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
-    let owned: HashSet<IpNet> = list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
-    let mut outdated = outdated_rules(tables)?;
-    outdated.retain(|(address, _)| owned.contains(address));
-    outdated.truncate(count);
-    if outdated.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
-    let accepts = Vec::from_iter(addresses.into_iter().map(published));
-    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, &Vec::from_iter(&accepts))?.changes;
-    changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));
-    Ok(changes)
 }
 
 /// Returns the addresses in `CNM-FORWARD`, each with its owner's [comment](Owner::comment).
@@ -149,14 +113,16 @@ impl Attachment<'_> {
             accepts_published = Some(false);
         }
 
-        let accepts = Vec::from_iter(self.addresses().map(|net| ForwardAccept { accepts_published, ..published(net) }));
+        let accepts = Vec::from_iter(
+            self.addresses().map(|net| ForwardAccept { accepts_published, ..ForwardAccept::of_address(net) }),
+        );
         let mut correction = Forward::read(tables, self.family)?.correct(tables, &Vec::from_iter(&accepts))?;
         if outdated == OutdatedRules::Skip {
             return Ok(correction);
         }
 
         // COMPAT(0.2.0): these rules open published ports before the host's own rules can block them.
-        for (address, rule) in outdated_rules(tables)? {
+        for (address, rule) in outdated_address_rules(tables)? {
             if !self.addresses().any(|attached| attached == address) {
                 continue;
             }
@@ -227,7 +193,7 @@ fn delete(
     let accepts: HashSet<Rule> = addresses
         .iter()
         .flat_map(|address| {
-            accept_rules(*address).map(|required| required.rule).into_iter().chain([outdated_rule(*address)])
+            accept_rules(*address).map(|required| required.rule).into_iter().chain([outdated_address_rule(*address)])
         })
         .collect();
 
@@ -252,7 +218,7 @@ fn delete(
     if is_unused {
         changes.push(Change::DeleteChain(FILTER, OWNERS.to_owned()));
     }
-    let published = Vec::from_iter(addresses.into_iter().map(published));
+    let published = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
     changes.extend(inbound::delete(tables, &Vec::from_iter(&published))?);
     Ok(changes)
 }

@@ -21,25 +21,25 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
-use crate::nftables::forwarding::parse_comment;
 use crate::nftables::upgrade::is_settings_upgrade_pending;
+use crate::upgrade::allow_lists::has_old_allow_list;
 
 /// The chain that jumps to the `CNM-IN-…` chain of each subnet.
-pub(super) const INBOUND: &str = "CNM-INBOUND";
+pub(crate) const INBOUND: &str = "CNM-INBOUND";
 
 /// The rules and the default of the iptables chain `FORWARD`.
 pub(crate) struct Forward {
-    pub(super) rules: Vec<ListedRule>,
+    pub(crate) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
     /// Whether ufw is active, if the caller has asked the kernel already.
-    pub(super) has_ufw: Option<bool>,
+    pub(crate) has_ufw: Option<bool>,
 }
 
 /// The differences from the required rules, and the changes that correct them.
 #[derive(Debug, Default)]
-pub(super) struct Correction {
-    pub(super) differences: Vec<String>,
-    pub(super) changes: Vec<Change>,
+pub(crate) struct Correction {
+    pub(crate) differences: Vec<String>,
+    pub(crate) changes: Vec<Change>,
 }
 
 impl Forward {
@@ -49,7 +49,7 @@ impl Forward {
     }
 
     /// Like [`Forward::read`], for a caller that knows the policy.
-    pub(super) fn with_policy(
+    pub(crate) fn with_policy(
         tables: &mut Tables<'_>,
         family: Family,
         has_policy_drop: bool,
@@ -68,12 +68,12 @@ impl Forward {
     }
 
     /// Returns the index of the first rule that jumps to a chain.
-    pub(super) fn position(&self, chain: &str) -> Option<usize> {
+    pub(crate) fn position(&self, chain: &str) -> Option<usize> {
         self.rules.iter().position(|listed| listed.rule.jump() == Some(chain))
     }
 
     /// Compares the subnets' inbound rules and the position of the jump to [`INBOUND`], and plans their correction.
-    pub(super) fn correct(
+    pub(crate) fn correct(
         &self,
         tables: &mut Tables<'_>,
         accepts: &[&ForwardAccept],
@@ -86,7 +86,7 @@ impl Forward {
         let mut new = Vec::new();
         let mut needs_jump = false;
         for accept in accepts {
-            let chain = chain_of(accept);
+            let chain = accept.inbound_chain();
             let existing = tables.rules(FILTER, &chain, &|_| true)?;
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
             if !self.opens_ports(tables, accept, &existing)? {
@@ -180,7 +180,7 @@ impl Forward {
 }
 
 /// Whether the host's settings forbid rules in the table `filter` of iptables.
-pub(super) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
+pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
     Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
 }
 
@@ -199,15 +199,8 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
     }
 }
 
-/// Whether the subnet has a chain from 0.3.0 that opens all ports except the ones on ufw's allow-lists. With
-/// `"acceptPublishedPorts": true`, cnm would add a second chain under another name, and so open the listed ports, too.
-fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
-    let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
-    Ok(!tables.rules(FILTER, &chain_of(&old), &|rule| rule.target == Some(Target::Return))?.is_empty())
-}
-
 /// Returns the rule that accepts packets to a subnet. `state` restricts it to a conntrack state.
-pub(super) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule {
+pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule {
     Rule {
         destination: Some(Condition { not: false, value: accept.subnet }),
         out_interface: accept.device.clone().map(|value| Condition { not: false, value }),
@@ -232,14 +225,10 @@ fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     vec![outbound, accept_rule(accept, Some(Match::Established)), inbound]
 }
 
-fn chain_of(accept: &ForwardAccept) -> String {
-    accept.chain.replacen("CNM-", "CNM-IN-", 1)
-}
-
 /// Plans to delete the subnets' `CNM-IN-…` chains, and [`INBOUND`] if no other subnet uses it.
-pub(super) fn delete(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
+pub(crate) fn delete(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
     let mut chains = Vec::new();
-    for chain in accepts.iter().map(|accept| chain_of(accept)) {
+    for chain in accepts.iter().map(|accept| accept.inbound_chain()) {
         if tables.has_chain(FILTER, &chain)? && !chains.contains(&chain) {
             chains.push(chain);
         }

@@ -4,7 +4,7 @@
 //! existing rules and applies the changes, by netlink or with `iptables-restore`.
 
 pub(crate) mod accept;
-mod change;
+pub(crate) mod change;
 pub(crate) mod cni_forward;
 mod extensions;
 pub(crate) mod host_ports;

@@ -1,0 +1,76 @@
+//! Moves the accept rules of versions before 0.3.0 to their place after other programs' explicit rules.
+//!
+//! The rules of a subnet are replaced in one transaction, so no packet that is allowed gets lost.
+
+use std::collections::HashSet;
+
+use ipnet::IpNet;
+use model::{Family, KernelError};
+
+use crate::errors::Errors;
+use crate::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::iptables::change::Change;
+use crate::iptables::inbound::Forward;
+use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
+use crate::iptables::{accept, cni_forward};
+use crate::nftables::forwarding::existing_accepts;
+use crate::nftables::other_tables;
+use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rules};
+use crate::wire::Nft;
+
+/// The number of subnets or addresses per transaction. A transaction must fit into the socket's buffer.
+const SUBNETS: usize = 32;
+
+/// Upgrades the accept rules of all networks, in iptables and in other tables.
+pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
+    let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
+    let mut errors = Errors::default();
+    for some in existing_accepts(nft)?.chunks(SUBNETS) {
+        errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, some)?))));
+        errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
+            upgrade_subnets(tables, program.family, some)
+        }));
+    }
+    errors.into_result()?;
+
+    let mut has_more = true;
+    while has_more {
+        has_more = false;
+        change_all(Some(nft), &programs, FILTER, |_, tables| {
+            upgrade_addresses(tables, SUBNETS).inspect(|changes| has_more |= !changes.is_empty())
+        })?;
+    }
+    Ok(())
+}
+
+/// Plans to replace the [outdated rules](outdated_subnet_rules) in the chains of these subnets.
+fn upgrade_subnets(
+    tables: &mut Tables<'_>,
+    family: Family,
+    accepts: &[ForwardAccept],
+) -> Result<Vec<Change>, KernelError> {
+    let mut outdated = Vec::new();
+    for accept in accepts.iter().filter(|accept| accept.family() == family) {
+        if !outdated_subnet_rules(tables, accept)?.is_empty() {
+            outdated.push(accept);
+        }
+    }
+    if outdated.is_empty() { Ok(Vec::new()) } else { accept::correct(tables, &outdated, Vec::new()) }
+}
+
+/// Plans to replace up to `count` [outdated rules](outdated_address_rules) of addresses that have an owner.
+fn upgrade_addresses(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
+    let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
+    let mut outdated = outdated_address_rules(tables)?;
+    outdated.retain(|(address, _)| owned.contains(address));
+    outdated.truncate(count);
+    if outdated.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
+    let accepts = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
+    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, &Vec::from_iter(&accepts))?.changes;
+    changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));
+    Ok(changes)
+}

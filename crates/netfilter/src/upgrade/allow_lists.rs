@@ -1,0 +1,15 @@
+//! Finds the iptables rules by which 0.3.0 leaves some published ports to ufw's allow-lists.
+
+use model::KernelError;
+
+use crate::forward_accept::ForwardAccept;
+use crate::iptables::rule::Target;
+use crate::iptables::tables::{FILTER, Tables};
+use crate::nftables::forwarding::parse_comment;
+
+/// Whether the subnet has a chain from 0.3.0 that opens all ports except the ones on ufw's allow-lists. With
+/// `"acceptPublishedPorts": true`, cnm would add a second chain under another name, and so open the listed ports, too.
+pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
+    let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
+    Ok(!tables.rules(FILTER, &old.inbound_chain(), &|rule| rule.target == Some(Target::Return))?.is_empty())
+}

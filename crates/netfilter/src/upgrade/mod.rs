@@ -1,0 +1,6 @@
+//! Converts the rules that earlier releases have left in other programs' firewalls. The upgrade of cnm's own tables is
+//! in [`crate::nftables::upgrade`].
+
+pub(crate) mod accepts;
+pub(crate) mod allow_lists;
+pub(crate) mod outdated_rules;
