@@ -1,13 +1,11 @@
 //! The firewall of the host: nftables, iptables, firewalld, connection tracking. `docs/reference/firewall-rules.md`
 //! describes the rules. This crate knows no configurations and no verbs.
 
-mod chain_default;
 mod conntrack;
 mod dns_redirection;
 mod errors;
 mod firewall;
-mod firewalld;
-mod forward_accept;
+mod foreign;
 mod gateway_dns;
 pub mod ingress_target;
 mod iptables;
@@ -25,7 +23,8 @@ mod wire;
 
 pub use conntrack::IsOwnAddress;
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
-pub use firewall::{DefaultDropChain, HostFirewall, UntouchedChain};
+pub use firewall::HostFirewall;
+pub use foreign::default_drop::{DefaultDropChain, UntouchedChain};
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;

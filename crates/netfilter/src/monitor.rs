@@ -7,10 +7,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
-use crate::forward_accept::UFW_CHAIN;
+use crate::foreign::forward_accept::UFW_CHAIN;
+use crate::foreign::other_tables::FIREWALLD;
 use crate::gateway_dns;
 use crate::nftables::definition::INET;
-use crate::nftables::other_tables::FIREWALLD;
 use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Hook, Nft, Notification};
 

@@ -6,12 +6,13 @@ use model::{Backend, Family, Intent, KernelError, Owner};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
-use crate::firewalld::ZoneMembers;
-use crate::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::iptables::{accept, programs};
+use crate::foreign::firewalld::ZoneMembers;
+use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
+use crate::foreign::iptables_accept;
+use crate::foreign::other_tables::{self, ASK_FIREWALLD};
+use crate::foreign::records::has_other_setting;
+use crate::iptables::programs;
 use crate::nftables::definition::INET;
-use crate::nftables::forwarding::has_other_setting;
-use crate::nftables::other_tables::{self, ASK_FIREWALLD};
 use crate::nftables::ruleset::Installed;
 use crate::nftables::{Required, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
@@ -27,21 +28,21 @@ pub struct HostFirewall {
     /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether a comparison has found a subnet missing from its firewalld zone.
-    pub(super) has_left_zone: bool,
+    pub(crate) has_left_zone: bool,
     /// The zone members that the last `install` needs. They are added after the host lock is released.
-    pub(super) planned_members: Vec<ZoneMembers>,
+    pub(crate) planned_members: Vec<ZoneMembers>,
     /// Whether `compare` has found differences. If so, `install` also checks the rules that a normal ADD skips for
     /// speed.
-    pub(super) has_differences: bool,
+    pub(crate) has_differences: bool,
     /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
-    pub(super) has_met_loaded_rules: bool,
+    pub(crate) has_met_loaded_rules: bool,
     /// Whether `install` has added an owner to a shared chain.
-    pub(super) has_new_users: bool,
+    pub(crate) has_new_users: bool,
     /// Whether `install` has found a recorded `acceptPublishedPorts` that differs from the configuration.
-    pub(super) has_changed_setting: bool,
-    pub(super) is_own_address: IsOwnAddress,
+    pub(crate) has_changed_setting: bool,
+    pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
-    pub(super) has_firewalld: Option<bool>,
+    pub(crate) has_firewalld: Option<bool>,
 }
 
 /// The errors of a kernel without nf_tables.
@@ -53,7 +54,7 @@ const WITHOUT_BRIDGES: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
 /// The default name of the iptables chain for the administrator's rules.
-pub(super) const ADMIN_CHAIN: &str = "CNI-ADMIN";
+pub(crate) const ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 impl HostFirewall {
     /// Creates the firewall without opening a socket. `is_own_address` helps to select the conntrack entries of
@@ -84,7 +85,7 @@ impl HostFirewall {
     }
 
     /// Returns the socket for nf_tables. `None` if this kernel has no nf_tables, and therefore no rules in it.
-    pub(super) fn nft(&mut self) -> Result<Option<&mut Nft>, KernelError> {
+    pub(crate) fn nft(&mut self) -> Result<Option<&mut Nft>, KernelError> {
         match self.required_nft() {
             Err(error) if WITHOUT_NFTABLES.contains(&error.errno) => Ok(None),
             result => result.map(Some),
@@ -92,7 +93,7 @@ impl HostFirewall {
     }
 
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
-    pub(super) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
+    pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, versions, has_modules, .. } = self;
         let open = || {
             let questions = [&upgrade::QUESTIONS[..], &modules::QUESTIONS].concat();
@@ -124,7 +125,7 @@ impl HostFirewall {
     }
 
     /// Checks whether a backend can be used.
-    pub(super) fn check_backend(&mut self, backend: Backend) -> Result<(), KernelError> {
+    pub(crate) fn check_backend(&mut self, backend: Backend) -> Result<(), KernelError> {
         if backend == Backend::Iptables {
             return programs::check(Family::V4);
         }
@@ -140,7 +141,7 @@ impl HostFirewall {
     }
 
     /// Creates the objects of cnm's tables that `intents` need, then the accept rules of iptables.
-    pub(super) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = Required::of(owner, intents);
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
@@ -160,7 +161,7 @@ impl HostFirewall {
         let is_firewall_plugin = admin.is_some();
         let admin = admin.unwrap_or(ADMIN_CHAIN);
         let accepts = required.accepts();
-        let mut questions = accept::questions(&accepts);
+        let mut questions = iptables_accept::questions(&accepts);
         if !accepts.is_empty() {
             questions.push(ASK_FIREWALLD);
         }
@@ -168,7 +169,7 @@ impl HostFirewall {
         let mut last_answers = Vec::new();
         let mut accept = |nft: &mut Nft, answers: &[Answer]| {
             last_answers = answers.to_vec();
-            accept::create(nft, &accepts, answers, admin)
+            iptables_accept::create(nft, &accepts, answers, admin)
         };
         let nft = self.required_nft()?;
         let mut result = ruleset::install(nft, &required, &questions, &mut accept);
@@ -184,8 +185,8 @@ impl HostFirewall {
         self.restore_in_other_tables(&accepts)?;
 
         let is_new = installed.has_new_chains || installed.had_loaded_users;
-        let state = if is_new { accept::SubnetState::New } else { accept::SubnetState::Known };
-        accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
+        let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
+        iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
         if !accepts.is_empty() {
             self.plan_zone(&owner.network, intents, &accepts, last_answers.last());
         }
@@ -194,7 +195,7 @@ impl HostFirewall {
 
     /// Adds the subnets that iptables masquerades to cnm's forward filter, which drops invalid packets and clamps the
     /// MSS. Does nothing if the kernel does not support the filter.
-    pub(super) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
+    pub(crate) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
         let required = Required::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
         let Ok(nft) = self.required_nft() else { return };
@@ -208,14 +209,14 @@ impl HostFirewall {
     }
 
     /// Remembers whether `ruleset::install` has met new chain owners, or owners from a saved ruleset.
-    pub(super) const fn note(&mut self, installed: Installed) {
+    pub(crate) const fn note(&mut self, installed: Installed) {
         self.has_new_users |= installed.has_new_users;
         self.has_met_loaded_rules |= installed.had_loaded_users;
     }
 
     /// Corrects the accept rules in other programs' tables if `compare` has found differences. A normal ADD corrects
     /// them only for a new subnet, because it has to list all chains.
-    pub(super) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
+    pub(crate) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());
         }
@@ -223,7 +224,7 @@ impl HostFirewall {
     }
 
     /// Compares the objects of cnm's tables and the accept rules of iptables.
-    pub(super) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+    pub(crate) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let required = Required::of(owner, intents);
         if required.is_empty() {
             return Ok(Vec::new());
@@ -232,9 +233,9 @@ impl HostFirewall {
         let nft = self.required_nft()?;
         let mut differences = ruleset::compare(nft, &required)?;
         if !accepts.is_empty() {
-            let answers = nft.ask(&accept::questions(&accepts))?.answers;
-            differences.extend(accept::compare(nft, &accepts, &answers)?);
-            differences.extend(accept::compare_legacy(nft, &accepts)?);
+            let answers = nft.ask(&iptables_accept::questions(&accepts))?.answers;
+            differences.extend(iptables_accept::compare(nft, &accepts, &answers)?);
+            differences.extend(iptables_accept::compare_legacy(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }
         Ok(differences)
@@ -242,7 +243,7 @@ impl HostFirewall {
 }
 
 /// Replaces the message of an error by the name of the missing kernel feature, if one has caused the error.
-pub(super) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
+pub(crate) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
     const LABELS: &str =
         "the rules of published ports need CONFIG_NF_CONNTRACK_LABELS; use the iptables backend on this kernel";
     match error.errno {

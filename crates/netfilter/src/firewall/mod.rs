@@ -1,17 +1,13 @@
 //! [`HostFirewall`] selects the backends for each intent.
 
-mod accepting;
 mod hand_over;
-mod host;
+pub(crate) mod host;
 mod ingress;
 mod publishing;
-mod refusals;
 mod stale;
 mod uninstall;
-mod zones;
 
 pub use host::HostFirewall;
-pub use refusals::{DefaultDropChain, UntouchedChain};
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -23,7 +19,8 @@ use model::{
 };
 
 use crate::errors::Errors;
-use crate::forward_accept::has_accept_rules;
+use crate::foreign::forward_accept::has_accept_rules;
+use crate::foreign::{backends, zones};
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::iptables::tables::has_chain;
 use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
@@ -147,7 +144,7 @@ impl Firewall for HostFirewall {
         self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        ruleset::delete_users(nft, &is_own, &accepting::delete_accepts(network))?;
+        ruleset::delete_users(nft, &is_own, &backends::delete_accepts(network))?;
         vxlan_senders::delete(nft, network)
     }
 
@@ -165,7 +162,7 @@ impl Firewall for HostFirewall {
                 let mut nft = errors.take(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
                     errors.add(nft.once_per_generation("upgrade", upgrade_all));
-                    errors.add(ruleset::remove_invalid(nft, network, &tags, &accepting::delete_accepts(network)));
+                    errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
                     errors.add(zones::remove_leaving(nft, network));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }

@@ -6,16 +6,17 @@ use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleOwner, RuleOwner
 
 use crate::conntrack;
 use crate::errors::Errors;
-use crate::firewall::accepting::{delete_accepts, forwardings};
 use crate::firewall::host::HostFirewall;
-use crate::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::backends::{delete_accepts, forwardings};
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::iptables_accept;
+use crate::foreign::other_tables::{self, ForwardChain};
+use crate::foreign::records::{existing_accepts, parse_comment};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
-use crate::iptables::{accept, cni_forward, host_ports, masquerade};
+use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::USERS;
-use crate::nftables::forward_filter::OWNERS;
-use crate::nftables::forwarding::{existing_accepts, parse_comment};
+use crate::nftables::features::forward_filter::OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
-use crate::nftables::other_tables::{self, ForwardChain};
 use crate::nftables::{ENDPOINT_SETS, ingress, ports, ruleset, users};
 use crate::wire::Nft;
 
@@ -38,7 +39,7 @@ impl HostFirewall {
                 users.extend(
                     owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
                 );
-                comments.extend(accept::list_comments(tables)?);
+                comments.extend(iptables_accept::list_comments(tables)?);
                 Ok(())
             })?;
         }
@@ -143,7 +144,7 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
-        Ok((Some(generation), [other_tables::delete(nft, accepts)?, accept::delete(nft, accepts)?].concat()))
+        Ok((Some(generation), [other_tables::delete(nft, accepts)?, iptables_accept::delete(nft, accepts)?].concat()))
     })
 }
 

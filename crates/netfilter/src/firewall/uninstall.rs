@@ -5,7 +5,7 @@ use model::KernelError;
 use super::host::{ADMIN_CHAIN, HostFirewall};
 use crate::iptables::unused;
 use crate::nftables::definition::{BRIDGE, INET};
-use crate::nftables::forward_filter::ADMIN;
+use crate::nftables::features::forward_filter::ADMIN;
 use crate::wire::{Question, Step};
 
 impl HostFirewall {

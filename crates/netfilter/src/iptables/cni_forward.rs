@@ -9,9 +9,9 @@ use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
-use crate::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
+use crate::foreign::iptables_inbound::{self, Correction, Forward};
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::inbound::{self, Correction, Forward};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
 use crate::iptables::rule::{Rule, Target, comment, quote};
@@ -26,7 +26,7 @@ const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
 /// Returns the rules that lead to `CNI-FORWARD`, and from there to the administrator's chain.
-pub(super) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
+pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
     let jump = RequiredRule::first(FILTER, FORWARD, &format!("{} -j {CNI_FORWARD}", comment(CNI_FORWARD_COMMENT)));
     [
         RequiredRule::first(FILTER, CNI_FORWARD, &format!("{} -j {admin}", comment(ADMIN_COMMENT))),
@@ -109,7 +109,7 @@ impl Attachment<'_> {
         // The caller reports invalid settings, after the ingress policy is restored.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
-        if inbound::is_forbidden(self.family)? {
+        if iptables_inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
 
@@ -219,7 +219,7 @@ fn delete(
         changes.push(Change::DeleteChain(FILTER, OWNERS.to_owned()));
     }
     let published = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
-    changes.extend(inbound::delete(tables, &Vec::from_iter(&published))?);
+    changes.extend(iptables_inbound::delete(tables, &Vec::from_iter(&published))?);
     Ok(changes)
 }
 

@@ -3,14 +3,12 @@
 //! `masquerade`, `host_ports` and `cni_forward` define the required rules and plan the changes. `tables` reads the
 //! existing rules and applies the changes, by netlink or with `iptables-restore`.
 
-pub(crate) mod accept;
 pub(crate) mod change;
 pub(crate) mod cni_forward;
 mod extensions;
 pub(crate) mod host_ports;
-pub(crate) mod inbound;
 pub(crate) mod masquerade;
-mod nf_tables_variant;
+pub(crate) mod nf_tables_variant;
 pub(crate) mod programs;
 pub(crate) mod rule;
 pub(crate) mod tables;

@@ -2,7 +2,7 @@
 
 use model::{Family, KernelError};
 
-use crate::forward_accept::{CNI_FORWARD, FORWARD};
+use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD};
 use crate::iptables::change::Change;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::Variant;

@@ -7,22 +7,14 @@
 
 mod conflict;
 pub(crate) mod definition;
-pub(crate) mod forward_filter;
-pub(crate) mod forwarding;
-mod gateway_mode;
+pub(crate) mod features;
 pub(crate) mod ingress;
-mod isolation;
-mod masquerade;
 pub(crate) mod modules;
-pub(crate) mod other_tables;
-mod overlay;
 pub(crate) mod port_maps;
 pub(crate) mod ports;
 pub(crate) mod reference;
 mod required;
-mod router_advertisements;
 pub(crate) mod ruleset;
-mod spoof_check;
 pub(crate) mod upgrade;
 pub(crate) mod users;
 mod vxlan;

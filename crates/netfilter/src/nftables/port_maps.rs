@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 
 use crate::nftables::definition::{Base, Chain, INET, set};
-use crate::nftables::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
+use crate::nftables::features::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
 use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
 /// The conntrack label for connections that were sent to an address of the host. It is set before DNAT, because later

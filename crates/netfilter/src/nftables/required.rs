@@ -6,12 +6,13 @@ use std::ptr;
 use ipnet::IpNet;
 use model::{Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Owner, ingress_addresses};
 
-use crate::forward_accept::ForwardAccept;
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::records;
 use crate::nftables::definition::{Base, ChainKind, SharedChain};
-use crate::nftables::{
-    forward_filter, forwarding, gateway_mode, ingress, isolation, masquerade, overlay, port_maps,
-    router_advertisements, spoof_check, vxlan,
+use crate::nftables::features::{
+    forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements, spoof_check,
 };
+use crate::nftables::{ingress, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
@@ -21,7 +22,7 @@ pub(super) static BASES: [&Base; 14] = [
     &overlay::BASE,
     &forward_filter::MINIMAL_BASE,
     &forward_filter::BASE,
-    &forwarding::POLICY_BASE,
+    &ingress_policy::POLICY_BASE,
     &gateway_mode::BASE,
     &port_maps::BASE,
     &ingress::BASE,
@@ -41,11 +42,11 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &isolation::WITHOUT_ICC,
     &isolation::INTERNAL_WITHOUT_ICC,
     &overlay::OVERLAY,
-    &forwarding::SAME_BRIDGE,
-    &forwarding::ISOLATED,
-    &forwarding::ACCEPT,
-    &forwarding::ACCEPT_ALL,
-    &forwarding::ACCEPT_BESIDE_IPTABLES,
+    &ingress_policy::SAME_BRIDGE,
+    &ingress_policy::ISOLATED,
+    &records::ACCEPT,
+    &records::ACCEPT_ALL,
+    &records::ACCEPT_BESIDE_IPTABLES,
     gateway_mode::KINDS[0],
     gateway_mode::KINDS[1],
     gateway_mode::KINDS[2],
@@ -103,12 +104,12 @@ impl Required {
                 }
                 Intent::Ingress { device, family } => {
                     let addresses = ingress_addresses(*family);
-                    required.share(owner, SharedChain::of_subnet(&forwarding::ACCEPT_ALL, device, addresses));
+                    required.share(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
                     required.share(owner, ingress::addresses_chain(device, *family));
                     required.add_base(&ingress::hosts::BASE);
                 }
                 Intent::Forward(forwarding) => required.add_forwarding(owner, forwarding),
-                Intent::AcceptRouted(subnet) => required.share(owner, forwarding::routed_chain(*subnet)),
+                Intent::AcceptRouted(subnet) => required.share(owner, records::routed_chain(*subnet)),
                 Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
@@ -126,12 +127,12 @@ impl Required {
 
     /// Returns the accept rules that must exist in the chains of other programs.
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
-        forwarding::accepts(&self.chains)
+        records::accepts(&self.chains)
     }
 
     /// Removes the chains that record accept rules, and their owners.
     pub(crate) fn remove_accepts(&mut self) {
-        for record in self.chains.extract_if(.., |chain| forwarding::accept_of(chain).is_some()) {
+        for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
             self.elements.retain(|user| user.target() != Some(&record.name()));
         }
     }
@@ -191,7 +192,7 @@ impl Required {
     /// Adds the chains for a gateway mode: a record for accept rules, and a chain that limits inbound connections.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
-        let accept = if only_host_ports { &forwarding::ACCEPT } else { &forwarding::ACCEPT_ALL };
+        let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
         self.share(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
@@ -206,13 +207,13 @@ impl Required {
     /// Returns the objects that an attachment with the iptables backend needs in cnm's table.
     pub(crate) fn beside_iptables(owner: &Owner, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
-        required.add_forwarding_chains(owner, forwarding, forwarding::chains_beside_iptables(forwarding));
+        required.add_forwarding_chains(owner, forwarding, records::chains_beside_iptables(forwarding));
         required
     }
 
     fn add_forwarding(&mut self, owner: &Owner, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(owner, forwarding, forwarding::chains(forwarding));
+            self.add_forwarding_chains(owner, forwarding, records::chains(forwarding));
         }
     }
 
@@ -223,7 +224,7 @@ impl Required {
             self.add_chain(user, chain);
         }
         if !forwarding.shared {
-            self.elements.push(forwarding::owner_element(owner));
+            self.elements.push(records::owner_element(owner));
         }
     }
 }

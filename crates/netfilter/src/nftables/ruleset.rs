@@ -7,12 +7,13 @@ use std::collections::HashSet;
 
 use model::{Intent, KernelError, Owner, OwnerTag};
 
-use crate::forward_accept::ForwardAccept;
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::{other_tables, records};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{Base, Chain, INET, SharedChain, USERS};
+use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
-use crate::nftables::spoof_check::port_element;
-use crate::nftables::{forwarding, other_tables, users};
+use crate::nftables::users;
 use crate::wire::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Table, View};
 
 /// Selects elements by the tag in their comment.
@@ -179,7 +180,7 @@ pub(crate) fn install(
         for (wanted, existing) in seen.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
-        steps.extend(other_tables::correct(nft, &forwarding::accepts(&new))?);
+        steps.extend(other_tables::correct(nft, &records::accepts(&new))?);
         steps.extend(plan_more(nft, &seen.answers)?);
         Ok((Some(seen.generation), steps))
     })?;
@@ -378,7 +379,7 @@ fn plan_deletion(
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
     chains.truncate(MAX_STEPS);
-    let accepts = forwarding::accepts(&chains);
+    let accepts = records::accepts(&chains);
     let seen = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
 
     let mut steps: Vec<Step> = users.into_iter().map(Step::DeleteElement).collect();

@@ -8,11 +8,12 @@ use std::ptr;
 use ipnet::IpNet;
 use model::{Intent, KernelError, Owner, OwnerTag, RuleOwner};
 
-use crate::forward_accept::InboundConnections;
+use crate::foreign::forward_accept::InboundConnections;
+use crate::foreign::records;
 use crate::nftables::definition::{Scope, SharedChain, USERS};
+use crate::nftables::features::{ingress_policy, masquerade};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required};
 use crate::nftables::vxlan::OVERLAYS;
-use crate::nftables::{forwarding, masquerade};
 use crate::wire::{Element, Nft};
 
 /// Lists the owners of shared chains, overlays and `macspoofchk` elements.
@@ -56,12 +57,12 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
 fn contradicts(user: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(user) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
-    let is_policy = ptr::eq(chain.kind.base, &forwarding::POLICY_BASE);
+    let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_driver_option = chain.kind.scope == Scope::Interface && !is_policy;
-    let inbound = forwarding::accept_of(chain).map(|accept| accept.inbound);
+    let inbound = records::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
-            let recorded = forwarding::accept_of(chain).and_then(|accept| accept.accepts_published);
+            let recorded = records::accept_of(chain).and_then(|accept| accept.accepts_published);
             let has_other_setting = recorded.is_some() && recorded != forwarding.accepts_published;
             has_other_setting || (is_loaded(user) && is_policy && forwarding.device.as_ref() == Some(&chain.device))
         }

@@ -8,13 +8,13 @@ use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::errors::Errors;
-use crate::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::iptables_inbound::Forward;
+use crate::foreign::records::existing_accepts;
+use crate::foreign::{iptables_accept, other_tables};
 use crate::iptables::change::Change;
-use crate::iptables::inbound::Forward;
+use crate::iptables::cni_forward;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
-use crate::iptables::{accept, cni_forward};
-use crate::nftables::forwarding::existing_accepts;
-use crate::nftables::other_tables;
 use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rules};
 use crate::wire::Nft;
 
@@ -55,7 +55,7 @@ fn upgrade_subnets(
             outdated.push(accept);
         }
     }
-    if outdated.is_empty() { Ok(Vec::new()) } else { accept::correct(tables, &outdated, Vec::new()) }
+    if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::correct(tables, &outdated, Vec::new()) }
 }
 
 /// Plans to replace up to `count` [outdated rules](outdated_address_rules) of addresses that have an owner.

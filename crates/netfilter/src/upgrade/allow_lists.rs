@@ -2,10 +2,10 @@
 
 use model::KernelError;
 
-use crate::forward_accept::ForwardAccept;
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::records::parse_comment;
 use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
-use crate::nftables::forwarding::parse_comment;
 
 /// Whether the subnet has a chain from 0.3.0 that opens all ports except the ones on ufw's allow-lists. With
 /// `"acceptPublishedPorts": true`, cnm would add a second chain under another name, and so open the listed ports, too.

@@ -3,9 +3,9 @@
 use ipnet::IpNet;
 use model::KernelError;
 
-use crate::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::iptables_inbound::accept_rule;
 use crate::iptables::change::ListedRule;
-use crate::iptables::inbound::accept_rule;
 use crate::iptables::rule::{Match, Rule};
 use crate::iptables::tables::{FILTER, Tables};
 

@@ -2,7 +2,7 @@
 
 use netlink::{Attributes, Message, read_text};
 
-use crate::chain_default::Effect;
+use crate::foreign::chain_default::Effect;
 use crate::wire::attributes::*;
 use crate::wire::expression::Selector;
 use crate::wire::message::HEADER;

@@ -4,7 +4,7 @@ use model::{Backend, Firewall, ForwardingBackend, Ingress, Intent, PluginRules, 
 use netfilter::HostFirewall;
 use nix::sys::personality::{self, Persona};
 
-use crate::forwarding::forward;
+use crate::foreign::forwarding::forward;
 use crate::namespace::{in_namespace, masquerade, owner, run, use_variant};
 use crate::ports::publish;
 

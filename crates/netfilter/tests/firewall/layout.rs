@@ -8,7 +8,7 @@ use model::{
 };
 use netfilter::HostFirewall;
 
-use crate::forwarding::forward;
+use crate::foreign::forwarding::forward;
 use crate::ingress;
 use crate::namespace::{in_namespace, isolate, masquerade_on, our_tables, our_tables_by, run, spoof};
 use crate::ports::publish;

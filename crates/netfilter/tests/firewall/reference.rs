@@ -3,8 +3,8 @@
 use model::{Backend, Firewall, ForwardingBackend, Ingress, Intent, Owner, PluginRules, Publication};
 use netfilter::HostFirewall;
 
-use crate::firewalld;
-use crate::forwarding::forward;
+use crate::foreign::firewalld;
+use crate::foreign::forwarding::forward;
 use crate::namespace::{in_namespace, masquerade, owner, ruleset, run, spoof};
 use crate::ports::publish;
 

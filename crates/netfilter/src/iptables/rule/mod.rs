@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
 
-use crate::chain_default::Effect;
+use crate::foreign::chain_default::Effect;
 
 pub(crate) use text::{comment, comment_with_ellipsis, quote};
 

@@ -4,11 +4,10 @@
 use model::KernelError;
 
 use crate::nftables::definition::{Base, INET, SharedChain, create_version};
+use crate::nftables::features::{forward_filter, gateway_mode, ingress_policy, masquerade, router_advertisements};
 use crate::nftables::required::{KINDS, Required};
 use crate::nftables::upgrade::LOOPBACK_CHAIN;
-use crate::nftables::{
-    forward_filter, forwarding, gateway_mode, ingress, masquerade, port_maps, router_advertisements,
-};
+use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
 /// The features whose base chains have changed since layout 2, or that depend on a changed feature.
@@ -28,8 +27,8 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
     let mut required = Required::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
     // In layout 2, `firewall-forward` looks up the policies.
-    if table == INET && !nft.elements(&[&forwarding::FROM])?.is_empty() {
-        required.add_base(&forwarding::POLICY_BASE);
+    if table == INET && !nft.elements(&[&ingress_policy::FROM])?.is_empty() {
+        required.add_base(&ingress_policy::POLICY_BASE);
     }
 
     let mut steps = Vec::from_iter(create_version(table));

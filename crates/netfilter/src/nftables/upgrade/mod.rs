@@ -13,16 +13,17 @@ use std::path::Path;
 use firewall_settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
-use crate::firewalld::Member;
+use crate::foreign::firewalld::Member;
+use crate::foreign::{other_tables, records};
 use crate::nftables::definition::{
     BRIDGE, Base, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
 };
+use crate::nftables::features::{
+    forward_filter, gateway_mode, isolation, masquerade, overlay, router_advertisements, spoof_check,
+};
+use crate::nftables::port_maps;
 use crate::nftables::required::{BASES, KINDS, Required};
 use crate::nftables::vxlan::Overlay;
-use crate::nftables::{
-    forward_filter, forwarding, gateway_mode, isolation, masquerade, other_tables, overlay, port_maps,
-    router_advertisements, spoof_check,
-};
 use crate::wire::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
 
 /// The prefix of the version chains' names. Layout 1 has no version chain.
@@ -236,8 +237,8 @@ impl Upgrade {
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
             // Handle 0 matches no table of firewalld, so the next ADD adds the address to the zone again.
-            self.new.elements.push(forwarding::zoned_element(0, &Member::Source(subnet.into())));
-            let chain = SharedChain::of_subnet(&forwarding::ACCEPT, "", subnet.into());
+            self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
+            let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
             self.new.elements.push(chain.user(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
             self.add_chain(chain);
         }
@@ -288,7 +289,7 @@ impl Upgrade {
         let derived = chains.iter().flat_map(SharedChain::elements);
         let new = derived.chain(elements).filter(|element| places.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
-        steps.extend(other_tables::correct(nft, &forwarding::accepts(&chains))?);
+        steps.extend(other_tables::correct(nft, &records::accepts(&chains))?);
         Ok(steps)
     }
 }

@@ -8,7 +8,7 @@ static FROM: Set = map("isolate_from", &[DataType::Ifname]);
 /// Maps a bridge to its chain, for packets to the bridge.
 static TO: Set = map("isolate_to", &[DataType::Ifname]);
 
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &FROM, &TO],
     open_chains: &[],
@@ -22,18 +22,18 @@ pub(super) static BASE: Base = Base {
 };
 
 /// Drops packets between the bridge and other interfaces.
-pub(super) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
+pub(crate) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
     vec![
         within(chain).verdict(Verdict::Return).comment("inside of the network"),
         Rule::default().verdict(Verdict::Drop).comment("internal: no packets from and to others"),
     ]
 });
 /// Drops packets from the bridge to itself.
-pub(super) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
+pub(crate) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
     vec![within(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
 });
 /// Drops all forwarded packets from and to the bridge.
-pub(super) static INTERNAL_WITHOUT_ICC: ChainKind =
+pub(crate) static INTERNAL_WITHOUT_ICC: ChainKind =
     kind("isolate-all", |_| vec![Rule::default().verdict(Verdict::Drop).comment("internal, and icc is false")]);
 
 fn within(chain: &SharedChain) -> Rule {

@@ -3,7 +3,7 @@
 use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent};
 use netfilter::HostFirewall;
 
-use crate::forwarding::forward;
+use crate::foreign::forwarding::forward;
 use crate::namespace::{in_namespace, owner, run, use_variant};
 
 /// Tables and chains, and how many accept rules each chain gets for an IPv4 and an IPv6 subnet. Some have names that

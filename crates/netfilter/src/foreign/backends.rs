@@ -8,21 +8,21 @@ use system::lock::lock_host;
 
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
-use crate::firewall::zones;
-use crate::firewalld::{self, Member};
-use crate::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::iptables::programs::{Program, has_legacy_table};
-use crate::iptables::{accept, cni_forward as iptables};
-use crate::nftables::Required;
-use crate::nftables::forward_filter::OWNERS;
-use crate::nftables::forwarding::{
+use crate::foreign::firewalld::{self, Member};
+use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
+use crate::foreign::other_tables::{self, ASK_FIREWALLD};
+use crate::foreign::records::{
     ACCEPT_BESIDE_IPTABLES, accepts, has_other_setting, owner_element, records_of, setting_questions,
 };
-use crate::nftables::other_tables::{self, ASK_FIREWALLD};
+use crate::foreign::{iptables_accept, zones};
+use crate::iptables::cni_forward as iptables;
+use crate::iptables::programs::{Program, has_legacy_table};
+use crate::nftables::Required;
+use crate::nftables::features::forward_filter::OWNERS;
 use crate::nftables::ruleset::{self, Select};
 use crate::wire::{Answer, Nft, Question, Step};
 
-pub(super) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
+pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
@@ -39,7 +39,7 @@ fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
 
 impl HostFirewall {
     /// Returns a copy of the intents in which the host's preferred backend replaces [`ForwardingBackend::Auto`].
-    pub(super) fn with_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
+    pub(crate) fn with_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
         let mut intents = intents.to_vec();
         for intent in &mut intents {
             if let Intent::Forward(forwarding) = intent {
@@ -60,7 +60,7 @@ impl HostFirewall {
         }
     }
 
-    pub(super) fn check_forwarding_backend(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
+    pub(crate) fn check_forwarding_backend(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
         match self.forwarding_backend(backend) {
             ForwardingBackend::Auto | ForwardingBackend::Nftables => self.usable(Backend::Nftables),
             ForwardingBackend::Iptables => self.usable(Backend::Iptables),
@@ -75,7 +75,7 @@ impl HostFirewall {
 
     /// Whether the accept rules may be changed by `iptables-save` and `iptables-restore`. Reading and writing are then
     /// separate steps, which need the exclusive host lock.
-    pub(super) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
+    pub(crate) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
         }
@@ -87,7 +87,7 @@ impl HostFirewall {
     }
 
     /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, including the rules of its driver.
-    pub(super) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
+    pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
         nft.transact(|nft| {
@@ -96,16 +96,21 @@ impl HostFirewall {
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
-            let answers = nft.ask(&accept::questions(&in_iptables))?.answers;
-            steps.extend(accept::create(nft, &in_iptables, &answers, &forwarding.admin_chain)?);
+            let answers = nft.ask(&iptables_accept::questions(&in_iptables))?.answers;
+            steps.extend(iptables_accept::create(nft, &in_iptables, &answers, &forwarding.admin_chain)?);
             Ok((Some(generation), steps))
         })?;
-        accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, accept::SubnetState::Known)
+        iptables_accept::create_in_legacy(
+            nft,
+            &in_iptables,
+            &forwarding.admin_chain,
+            iptables_accept::SubnetState::Known,
+        )
     }
 
     /// Installs the forwarding rules of the iptables backend. `install_nftables` has already handled the other
     /// backends.
-    pub(super) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    pub(crate) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
@@ -123,7 +128,7 @@ impl HostFirewall {
     }
 
     /// Returns a message for each object that is missing or different.
-    pub(super) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+    pub(crate) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = self.compare_nftables(owner, intents)?;
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
@@ -168,7 +173,7 @@ impl HostFirewall {
 
     /// Deletes an endpoint's forwarding rules from every backend, and the reference plugin's rules for the `known`
     /// addresses. Shared rules stay until the network's last endpoint is deleted.
-    pub(super) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
+    pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.with_backends(known);
         let known: Vec<&Forwarding> = forwardings(&known).collect();
@@ -184,7 +189,7 @@ impl HostFirewall {
     }
 
     /// Deletes, from every backend, the forwarding rules of `network`'s endpoints that are not in `valid`.
-    pub(super) fn remove_invalid_forwarding(
+    pub(crate) fn remove_invalid_forwarding(
         &mut self,
         network: &str,
         valid: &HashSet<OwnerTag>,
@@ -243,9 +248,9 @@ impl HostFirewall {
 
 /// Returns a callback for DEL or GC of a network, which deletes unused accept rules from iptables and marks their
 /// subnets for removal from firewalld. The callback returns the steps for the nf_tables transaction.
-pub(super) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
-        let mut steps = accept::delete(nft, accepts)?;
+        let mut steps = iptables_accept::delete(nft, accepts)?;
         steps.extend(zones::plan_leaving(nft, network, accepts)?);
         Ok(steps)
     }

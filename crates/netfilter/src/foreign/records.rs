@@ -7,68 +7,25 @@ use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
 
-use crate::firewalld::Member;
-use crate::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, marks, set};
-use crate::nftables::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
-use crate::wire::{Answer, DataType, Element, Hook, Key, Nft, Question, Rule, Selector, Set, Verdict};
+use crate::foreign::firewalld::Member;
+use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
+use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, marks};
+use crate::nftables::features::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
+use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
+use crate::wire::{Answer, Element, Key, Nft, Question};
 
-/// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
-pub(super) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
-/// The bridges with an ingress policy.
-static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
-
-/// The base chain for ingress policies. It is separate from [`MINIMAL_BASE`], because most hosts have no policy, and
-/// each packet would pay for the look-up.
-pub(super) static POLICY_BASE: Base = Base {
-    table: INET,
-    sets: &[&USERS, &FROM, &TO],
-    open_chains: &[],
-    chains: || {
-        let rule = Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy");
-        vec![Chain::with_hook("ingress-policy-forward", Hook::FORWARD, vec![rule])]
-    },
-};
-
-/// Drops packets from the bridge to other bridges with an ingress policy.
-pub(super) static SAME_BRIDGE: ChainKind = ChainKind {
-    prefix: "ingress-same-bridge",
-    rules: |chain| {
-        let inside = Rule::default().oifname(&chain.device).verdict(Verdict::Return);
-        vec![inside.comment("inside of the network"), drop_to_bridges("to another network with an ingressPolicy")]
-    },
-    ..ISOLATED_KIND
-};
-/// Drops packets from the bridge to every bridge with an ingress policy, including itself.
-pub(super) static ISOLATED: ChainKind = ISOLATED_KIND;
-
-const ISOLATED_KIND: ChainKind = ChainKind {
-    prefix: "ingress-isolated",
-    scope: Scope::Interface,
-    base: &POLICY_BASE,
-    rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
-    elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
-    purpose: "apply the ingress policy",
-    conflict: "chain {other} of {networks} applies another policy; \"ingressPolicy\" must be the same for all \
-               networks on a bridge, and cannot change while containers are connected",
-};
-
-fn drop_to_bridges(reason: &str) -> Rule {
-    Rule::default().lookup(&[Selector::OIFNAME], &TO).verdict(Verdict::Drop).comment(reason)
-}
-
-/// An empty chain that records that a subnet needs a [`ForwardAccept`]. No packet passes it. [`USERS`] lists its
+/// An empty chain that records that a subnet needs a [`ForwardAccept`]. No packet passes it. `chain_users` lists its
 /// owners.
-pub(super) static ACCEPT: ChainKind = ChainKind {
+pub(crate) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
     base: &MINIMAL_BASE,
     rules: |_| Vec::new(),
     elements: |_| Vec::new(),
-    ..ISOLATED_KIND
+    ..ISOLATED
 };
 /// An empty chain like [`ACCEPT`], for a [`ForwardAccept`] that also accepts new connections to the subnet.
-pub(super) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
+pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
 /// An empty chain like [`ACCEPT`], for an attachment with the iptables backend. The rules in iptables belong to the
 /// attachment.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
@@ -81,12 +38,12 @@ const PUBLISHED: &str = "published";
 const LAST: &str = "last";
 
 /// Returns the record for [`Intent::AcceptRouted`](model::Intent).
-pub(super) fn routed_chain(subnet: IpNet) -> SharedChain {
+pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
 }
 
 /// Returns the accept rules that a chain records, or `None` if the chain is not a record.
-pub(super) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
+pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     if chain.kind.scope != Scope::AnySubnet {
         return None;
     }
@@ -186,7 +143,7 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
 }
 
 /// Returns the shared chains for an attachment: its ingress policy, and a record for each address.
-pub(super) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
+pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {
         Ingress::Open => None,

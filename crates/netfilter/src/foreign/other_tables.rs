@@ -4,10 +4,10 @@
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
 
-use crate::chain_default::{ChainDefault, Effect};
-use crate::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
+use crate::foreign::chain_default::{ChainDefault, Effect};
+use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
+use crate::foreign::records::with_settings;
 use crate::nftables::definition::INET;
-use crate::nftables::forwarding::with_settings;
 use crate::wire::{
     Hook, ListedChain, ListedRule, Nft, Operator, Question, Rule, Selector, Step, Table, TableFamily, Verdict,
 };

@@ -10,7 +10,7 @@ use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);
 static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
 
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &TO4, &TO6],
     open_chains: &[],
@@ -37,10 +37,10 @@ static TRUSTED4: ChainKind =
     kind("gateway-mode4-trusted", |chain| trusted_rules(chain, Family::V4), |chain| vec![chain.device_element(&TO4)]);
 static TRUSTED6: ChainKind =
     kind("gateway-mode6-trusted", |chain| trusted_rules(chain, Family::V6), |chain| vec![chain.device_element(&TO6)]);
-pub(super) static KINDS: [&ChainKind; 6] = [&NAT4, &NAT6, &ROUTED4, &ROUTED6, &TRUSTED4, &TRUSTED6];
+pub(crate) static KINDS: [&ChainKind; 6] = [&NAT4, &NAT6, &ROUTED4, &ROUTED6, &TRUSTED4, &TRUSTED6];
 
 /// Returns the chain that limits the connections to a bridge. `None` if all are accepted.
-pub(super) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[String]) -> Option<SharedChain> {
+pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[String]) -> Option<SharedChain> {
     let kind = match (mode, family) {
         (Inbound::HostPorts, Family::V4) if !trusted.is_empty() => &TRUSTED4,
         (Inbound::HostPorts, Family::V6) if !trusted.is_empty() => &TRUSTED6,

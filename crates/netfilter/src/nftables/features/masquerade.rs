@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use model::Family;
 
 use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
-use crate::nftables::forward_filter;
+use crate::nftables::features::forward_filter;
 use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, octets};
 
 const MULTICAST4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
@@ -16,7 +16,7 @@ const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 
 static SUBNETS4: Set = Set { intervals: true, ..map("ipmasq4", &[DataType::Ifname, DataType::Ipv4]) };
 static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifname, DataType::Ipv6]) };
 
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &SUBNETS4, &SUBNETS6],
     open_chains: &[],
@@ -34,7 +34,7 @@ pub(super) static BASE: Base = Base {
 };
 
 /// Masquerades packets that leave a subnet.
-pub(super) static SUBNET: ChainKind = ChainKind {
+pub(crate) static SUBNET: ChainKind = ChainKind {
     prefix: "ipmasq",
     scope: Scope::Subnet,
     base: &BASE,
@@ -47,7 +47,7 @@ pub(super) static SUBNET: ChainKind = ChainKind {
 };
 
 /// Changes the source of packets that leave a subnet to a fixed address (SNAT). The address is the chain's argument.
-pub(super) static TO_ADDRESS: ChainKind = ChainKind {
+pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
@@ -59,7 +59,7 @@ pub(super) static TO_ADDRESS: ChainKind = ChainKind {
 };
 
 /// An empty chain that records that iptables masquerades a subnet, so that [`forward_filter`] covers the subnet, too.
-pub(super) static BESIDE_IPTABLES: ChainKind = ChainKind {
+pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
     rules: |_| Vec::new(),
@@ -72,7 +72,7 @@ const CONFLICT: &str = "chain {other} of {networks} overlaps; give each network 
 
 /// Returns the chain that masquerades a subnet. `outbound` is the source address to use instead of the outgoing
 /// interface's address.
-pub(super) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> SharedChain {
+pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> SharedChain {
     let kind = if outbound.is_some() { &TO_ADDRESS } else { &SUBNET };
     // A chain name cannot contain `:`, so it becomes `_`.
     let outbound = outbound.map(|address| address.to_string().replace(':', "_"));
@@ -88,7 +88,7 @@ fn rules(chain: &SharedChain, others: Rule) -> Vec<Rule> {
 }
 
 /// Whether a chain masquerades a subnet.
-pub(super) fn is_chain(chain: &SharedChain) -> bool {
+pub(crate) fn is_chain(chain: &SharedChain) -> bool {
     std::ptr::eq(chain.kind.base, &BASE)
 }
 
@@ -101,7 +101,7 @@ fn elements(chain: &SharedChain) -> Vec<Element> {
 }
 
 /// Returns the element that adds a chain's subnet to [`forward_filter`].
-pub(super) fn filter_element(chain: &SharedChain) -> Option<Element> {
+pub(crate) fn filter_element(chain: &SharedChain) -> Option<Element> {
     let subnet = chain.subnet?;
     Some(range(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))
 }

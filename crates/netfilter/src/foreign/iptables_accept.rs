@@ -5,16 +5,16 @@
 
 use model::{Family, KernelError};
 
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::iptables_inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
+use crate::foreign::records::{setting_questions, with_answered_settings, with_settings};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
-use crate::iptables::inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
 use crate::iptables::nf_tables_variant;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{Match, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
-use crate::nftables::forwarding::{setting_questions, with_answered_settings, with_settings};
 use crate::upgrade::outdated_rules::outdated_subnet_rules;
 use crate::wire::{Answer, Nft, Question, Step};
 
@@ -238,7 +238,7 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
 }
 
 fn delete_chains(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
-    let mut changes = inbound::delete(tables, accepts)?;
+    let mut changes = iptables_inbound::delete(tables, accepts)?;
     for ForwardAccept { chain, .. } in accepts {
         if tables.has_chain(FILTER, chain)? {
             let jumps = tables.jumps(FILTER, &[CNI_FORWARD], chain)?.into_iter();
@@ -252,7 +252,7 @@ fn delete_chains(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forward_accept::InboundConnections;
+    use crate::foreign::forward_accept::InboundConnections;
 
     #[test]
     fn accept_rules_of_a_subnet_are_created_once() {

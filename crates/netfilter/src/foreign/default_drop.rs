@@ -3,14 +3,14 @@
 use ipnet::IpNet;
 use model::{Family, KernelError};
 
-use crate::chain_default::ChainDefault;
 use crate::firewall::host::HostFirewall;
-use crate::forward_accept::FORWARD;
-use crate::iptables::inbound::{Forward, is_ufw_active};
+use crate::foreign::chain_default::ChainDefault;
+use crate::foreign::forward_accept::FORWARD;
+use crate::foreign::iptables_inbound::{Forward, is_ufw_active};
+use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
+use crate::foreign::records::parse_comment;
 use crate::iptables::programs::{Program, Variant, has_legacy_table};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
-use crate::nftables::forwarding::parse_comment;
-use crate::nftables::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
 use crate::wire::attributes::NFTA_DATA_VALUE;
 use crate::wire::{Nft, may_accept_new, octets};
 

@@ -4,7 +4,7 @@ use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
 
 /// One rule for the endpoints of all networks.
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[],
     open_chains: &[],

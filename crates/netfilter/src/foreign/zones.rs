@@ -11,11 +11,11 @@ use system::lock::lock_zone_member;
 
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
-use crate::firewalld::{self, Member, ZoneMembers};
-use crate::forward_accept::ForwardAccept;
-use crate::nftables::forward_filter::ZONED;
-use crate::nftables::forwarding::{existing_accepts, zoned_element};
-use crate::nftables::other_tables::ASK_FIREWALLD;
+use crate::foreign::firewalld::{self, Member, ZoneMembers};
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::other_tables::ASK_FIREWALLD;
+use crate::foreign::records::{existing_accepts, zoned_element};
+use crate::nftables::features::forward_filter::ZONED;
 use crate::wire::cache::Cache;
 use crate::wire::{Answer, Element, Nft, Question, Step};
 
@@ -65,7 +65,7 @@ fn filters_bridged_packets() -> bool {
 
 impl HostFirewall {
     /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the answer to [`ASK_FIREWALLD`].
-    pub(super) fn plan_zone(
+    pub(crate) fn plan_zone(
         &mut self,
         network: &str,
         intents: &[Intent],
@@ -88,7 +88,7 @@ impl HostFirewall {
     }
 
     /// Adds the members that the last `install` has planned to their zone, unless they were added before.
-    pub(super) fn add_planned_members(&mut self) -> Result<(), KernelError> {
+    pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
@@ -113,7 +113,7 @@ impl HostFirewall {
     }
 
     /// Returns a message for each subnet that is not in the zone.
-    pub(super) fn compare_zone(
+    pub(crate) fn compare_zone(
         &mut self,
         intents: &[Intent],
         accepts: &[ForwardAccept],
@@ -180,7 +180,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
 
 /// Removes the single addresses that the reference plugin may have added to a zone. Keeps an address if cnm has added
 /// it for another attachment.
-pub(super) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
+pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
     for address in addresses {
         let _lock = lock_zone_member(&address.name())?;
         if nft.as_mut().map_or(Ok(Vec::new()), |nft| elements_of(nft, address))?.is_empty() {
@@ -240,7 +240,7 @@ fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
 
 /// Returns the steps that mark the zone members of deleted accept rules as leaving. The steps belong in the transaction
 /// that deletes the rules, so that [`remove_leaving`] finds the members even after SIGKILL.
-pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let mut leaving = BTreeSet::from_iter(members(accepts));
     leaving.retain(|member| elements.iter().any(|element| is_of(element, member)));
@@ -268,7 +268,7 @@ pub(super) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
 
 /// Removes the members that `network` has marked as leaving from their zones. Skips other networks' members, so that a
 /// slow firewalld delays only this network.
-pub(super) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
+pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let hash = OwnerTag::network_hash(network);
     let leaving = elements.iter().filter_map(Leaving::parse).filter(|leaving| leaving.network_hash == hash);

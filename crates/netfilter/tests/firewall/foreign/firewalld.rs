@@ -4,7 +4,7 @@
 use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::forwarding::forward;
+use crate::foreign::forwarding::forward;
 use crate::layout::load_first_layout;
 use crate::namespace::{in_namespace, our_tables, owner, ruleset, run};
 

@@ -15,9 +15,9 @@ const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
 }
 
 /// The sets, whose elements belong to endpoints.
-pub(super) const SETS: [&Set; 2] = [&SOURCES, &PORTS];
+pub(crate) const SETS: [&Set; 2] = [&SOURCES, &PORTS];
 
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &SETS,
     open_chains: &[],
@@ -36,12 +36,12 @@ pub(super) static BASE: Base = Base {
     },
 };
 
-pub(super) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
+pub(crate) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
     let source = Key::default().ifname(port).bytes(&mac.0);
     [Element { comment: owner.comment(), ..Element::new(&SOURCES, source) }, port_element(owner, port)]
 }
 
 /// Returns the element that enables the check for a bridge port. It does not depend on the MAC address.
-pub(super) fn port_element(owner: &Owner, port: &str) -> Element {
+pub(crate) fn port_element(owner: &Owner, port: &str) -> Element {
     Element { comment: owner.comment(), ..Element::new(&PORTS, Key::default().ifname(port)) }
 }

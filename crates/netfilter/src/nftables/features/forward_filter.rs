@@ -27,7 +27,7 @@ static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[Dat
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
 
 /// The forward chain with only the jump to the administrator's chain. It works on every kernel that has nf_tables.
-pub(super) static MINIMAL_BASE: Base = Base {
+pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &OWNERS, &ZONED],
     open_chains: &[ADMIN],
@@ -35,7 +35,7 @@ pub(super) static MINIMAL_BASE: Base = Base {
 };
 
 /// The complete forward filter. It includes and replaces [`MINIMAL_BASE`].
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
     open_chains: &[ADMIN],
@@ -46,12 +46,12 @@ pub(super) static BASE: Base = Base {
 };
 
 /// The loopback addresses of IPv4.
-pub(super) const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8);
+pub(crate) const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8);
 /// The comment of the rules that drop packets with a forged loopback address.
-pub(super) const FORGED_LOOPBACK: &str = "loopback addresses do not come from other machines (RFC 1122)";
+pub(crate) const FORGED_LOOPBACK: &str = "loopback addresses do not come from other machines (RFC 1122)";
 
 /// Returns the set of the masqueraded subnets of a family.
-pub(super) fn masqueraded(family: Family) -> &'static Set {
+pub(crate) fn masqueraded(family: Family) -> &'static Set {
     if family.is_v6() { &MASQUERADED6 } else { &MASQUERADED4 }
 }
 

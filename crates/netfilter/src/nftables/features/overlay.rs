@@ -8,7 +8,7 @@ static FROM: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static TO: Set = set("overlays", &[DataType::Ifname]);
 
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&USERS, &FROM, &TO],
     open_chains: &[],
@@ -19,7 +19,7 @@ pub(super) static BASE: Base = Base {
 };
 
 /// Drops packets from an overlay's bridge to the bridges of other overlays.
-pub(super) static OVERLAY: ChainKind = ChainKind {
+pub(crate) static OVERLAY: ChainKind = ChainKind {
     prefix: "overlay",
     scope: Scope::Interface,
     base: &BASE,

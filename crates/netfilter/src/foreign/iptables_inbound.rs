@@ -1,6 +1,6 @@
 //! The iptables rules that accept new connections to subnets. The reference plugin has no such rules.
 //!
-//! These rules exist only if the [default](crate::chain_default) of `FORWARD` drops packets, and come right before that
+//! These rules exist only if the [default](crate::foreign::chain_default) of `FORWARD` drops packets, and come right before that
 //! default:
 //!
 //! ```text
@@ -15,8 +15,8 @@ use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, KernelError};
 
-use crate::chain_default::{ChainDefault, Effect};
-use crate::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::chain_default::{ChainDefault, Effect};
+use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};

@@ -1,0 +1,49 @@
+//! The key `ingressPolicy` of the plugin `firewall`: drops packets between bridges that have a policy. It is unrelated
+//! to the ingress ports of overlays.
+
+use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, USERS, map, set};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+
+/// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
+pub(crate) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
+/// The bridges with an ingress policy.
+static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
+
+/// The base chain for ingress policies. It is separate from `firewall-forward`, because most hosts have no policy, and
+/// each packet would pay for the look-up.
+pub(crate) static POLICY_BASE: Base = Base {
+    table: INET,
+    sets: &[&USERS, &FROM, &TO],
+    open_chains: &[],
+    chains: || {
+        let rule = Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy");
+        vec![Chain::with_hook("ingress-policy-forward", Hook::FORWARD, vec![rule])]
+    },
+};
+
+/// Drops packets from the bridge to other bridges with an ingress policy.
+pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
+    prefix: "ingress-same-bridge",
+    rules: |chain| {
+        let inside = Rule::default().oifname(&chain.device).verdict(Verdict::Return);
+        vec![inside.comment("inside of the network"), drop_to_bridges("to another network with an ingressPolicy")]
+    },
+    ..ISOLATED_KIND
+};
+/// Drops packets from the bridge to every bridge with an ingress policy, including itself.
+pub(crate) static ISOLATED: ChainKind = ISOLATED_KIND;
+
+const ISOLATED_KIND: ChainKind = ChainKind {
+    prefix: "ingress-isolated",
+    scope: Scope::Interface,
+    base: &POLICY_BASE,
+    rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
+    elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
+    purpose: "apply the ingress policy",
+    conflict: "chain {other} of {networks} applies another policy; \"ingressPolicy\" must be the same for all \
+               networks on a bridge, and cannot change while containers are connected",
+};
+
+fn drop_to_bridges(reason: &str) -> Rule {
+    Rule::default().lookup(&[Selector::OIFNAME], &TO).verdict(Verdict::Drop).comment(reason)
+}
