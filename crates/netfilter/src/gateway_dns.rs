@@ -13,7 +13,7 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, have_all_rules, set};
 use crate::wire::{
-    DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Question, Rule, Selector, Set, Step,
+    DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule, Selector, Set, Step,
     Table, TableFamily, Verdict,
 };
 
@@ -88,7 +88,7 @@ impl GatewayRedirection {
         if !is_updated {
             let mut steps = Vec::new();
             // Delete only a table that exists: any deletion makes the container wait for an RCU grace period.
-            if nft.ask(&[Question::Table(TABLE)])?.answers[0].exists() {
+            if nft.ask(&[Request::Table(TABLE)])?.replies[0].exists() {
                 steps.extend(delete_table());
             }
             steps.extend(create_table(&chains, &wanted));
@@ -128,8 +128,8 @@ impl GatewayRedirection {
     /// Deletes the table, if it exists.
     pub fn delete() -> Result<(), KernelError> {
         // A kernel without nf_tables has no table.
-        let Ok((mut nft, view)) = Nft::open(&[Question::Table(TABLE)]) else { return Ok(()) };
-        if view.answers.iter().any(|answer| answer.exists()) {
+        let Ok((mut nft, view)) = Nft::open(&[Request::Table(TABLE)]) else { return Ok(()) };
+        if view.replies.iter().any(|reply| reply.exists()) {
             nft.commit(&delete_table())?;
             close_in_background(nft);
         }
@@ -157,9 +157,9 @@ struct TableState {
 
 /// Opens a socket for nf_tables, and looks up the chains.
 fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
-    let questions: Vec<Question<'_>> = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name)).collect();
-    let (nft, view) = Nft::open(&questions)?;
-    Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.answers) })
+    let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
+    let (nft, view) = Nft::open(&requests)?;
+    Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.replies) })
 }
 
 /// Returns the steps that delete the table. They also succeed if it does not exist.

@@ -5,7 +5,7 @@
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
-use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step, Table, TableFamily};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily};
 
 /// Returns the table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks
 /// of its own.
@@ -20,9 +20,9 @@ const CHAIN: &str = "redirect-ingress";
 /// Replaces the DNAT rules in the calling thread's network namespace. Deletes them if `target` has no addresses.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
-    let (mut nft, view) = Nft::open(&[Question::Table(table)])?;
+    let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
     let mut steps = Vec::new();
-    if view.answers[0].exists() {
+    if view.replies[0].exists() {
         steps.push(Step::DeleteTable(table));
     }
     if !target.addresses.is_empty() {
@@ -50,6 +50,6 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
 /// Whether all rules exist in the network namespace of the calling thread.
 pub fn exists(target: &IngressTarget) -> Result<bool, KernelError> {
     let table = table(&target.link);
-    let (mut nft, view) = Nft::open(&[Question::Table(table)])?;
-    Ok(view.answers.iter().all(|answer| answer.exists()) && nft.rules(table, CHAIN)?.len() >= target.addresses.len())
+    let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
+    Ok(view.replies.iter().all(|reply| reply.exists()) && nft.rules(table, CHAIN)?.len() >= target.addresses.len())
 }

@@ -10,8 +10,8 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, set};
 use crate::wire::{
-    DataType, Element, Expression, FIRST, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Question, Rule, Selector,
-    Set, Step, Table, TableFamily, Verdict, octets,
+    DataType, Element, Expression, FIRST, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule, Selector, Set,
+    Step, Table, TableFamily, Verdict, octets,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
@@ -160,7 +160,7 @@ impl PodTable {
 
     /// Deletes the table if it exists.
     pub fn delete(mut self) -> Result<(), KernelError> {
-        let exists = self.nft.ask(&[Question::Table(TABLE)])?.answers[0].exists();
+        let exists = self.nft.ask(&[Request::Table(TABLE)])?.replies[0].exists();
         if exists { self.nft.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn delete_misdirected(
     delete(redirections, &mut |redirection, flow| {
         let same_port = of_same_ports.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Keep connections to ingress addresses: they lead to containers that publish the port on other hosts.
-        if same_port.iter().any(|other| other.target == flow.answers_from) || is_ingress_address(flow.answers_from.0) {
+        if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.0) {
             return Ok(false);
         }
         if let Some(host) = redirection.host {
@@ -46,7 +46,7 @@ pub(crate) fn delete_misdirected(
 /// Deletes connections that were redirected to ports which are no longer published.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete(deleted, &mut |redirection, flow| {
-        Ok(redirection.target == flow.answers_from && flow.to != flow.answers_from.0)
+        Ok(redirection.target == flow.reply_source && flow.to != flow.reply_source.0)
     })
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn delete_without_target(
         for flow in conntrack.flows(family, protocol, &ports)? {
             let earlier = earlier.get(&(protocol, flow.port)).unwrap_or(&no_targets);
             let wanted = wanted.get(&(protocol, flow.port)).unwrap_or(&no_targets);
-            let target = SocketAddr::from(flow.answers_from);
+            let target = SocketAddr::from(flow.reply_source);
             let is_misdirected = match target.ip() {
                 _ if wanted.is_reachable(&target) => {
                     protocol == Protocol::Udp && wanted.standby.contains(&target) && flow.to != target.ip()

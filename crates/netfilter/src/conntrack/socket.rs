@@ -60,7 +60,7 @@ pub(crate) struct Flow {
     /// The address to which the first packet was sent.
     pub(crate) to: IpAddr,
     /// The source of the reply packets: `to` without DNAT, or else the endpoint to which the connection is redirected.
-    pub(crate) answers_from: (IpAddr, u16),
+    pub(crate) reply_source: (IpAddr, u16),
     /// Whether a packet has come back.
     pub(crate) has_reply: bool,
     protocol: u8,
@@ -142,10 +142,10 @@ impl Conntrack {
             }
 
             let trace = Trace::start();
-            let answers = self.socket.exchange(&batch, |_| {}).map_err(|error| io(&error))?;
+            let replies = self.socket.exchange(&batch, |_| {}).map_err(|error| io(&error))?;
             trace.print([format!("delete {} tracked connections", some.len())]);
-            for answer in answers {
-                if let Err(refusal) = answer
+            for reply in replies {
+                if let Err(refusal) = reply
                     && refusal.errno != ENOENT
                 {
                     return Err(refused("delete a connection", refusal));
@@ -163,7 +163,7 @@ fn read(message: &Message<'_>) -> Option<Flow> {
     let reply = Tuple::parse(attributes.find(REPLY)?)?;
     Some(Flow {
         to: original.destination.ip(),
-        answers_from: (reply.source.ip(), reply.source.port()),
+        reply_source: (reply.source.ip(), reply.source.port()),
         has_reply: attributes.find(STATUS).map_or(0, be32) & SEEN_REPLY != 0,
         protocol: original.protocol,
         port: original.destination.port(),
@@ -231,7 +231,7 @@ mod tests {
             let mut conntrack = Conntrack::open().unwrap();
             let flows = conntrack.flows(Family::V4, Protocol::Udp, &[5000].into()).unwrap();
             assert_eq!(flows.len(), 1, "{flows:?}");
-            assert_eq!(flows[0].answers_from, (IpAddr::from([127, 0, 0, 1]), 5000));
+            assert_eq!(flows[0].reply_source, (IpAddr::from([127, 0, 0, 1]), 5000));
             assert_eq!(conntrack.flows(Family::V4, Protocol::Sctp, &[5000].into()).unwrap(), []);
             assert_eq!(conntrack.flows(Family::V6, Protocol::Udp, &[5000].into()).unwrap(), []);
             let both = conntrack.flows(Family::V4, Protocol::Udp, &[5000, 5001, 5002].into()).unwrap();

@@ -11,7 +11,7 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, have_all_rules};
 use crate::wire::{
-    Answer, DataType, Element, Expression, Hook, HookPoint, Key, Nft, Question, Rule, Selector, Set, Step, Table,
+    DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Step, Table,
     TableFamily, Value,
 };
 
@@ -77,9 +77,9 @@ impl DnsRedirection {
     /// # Errors
     /// If the kernel has no nf_tables.
     pub fn open() -> Result<Self, KernelError> {
-        let (nft, view) = Nft::open(&[Question::Table(TABLE), Question::Chain(TABLE, stateless::QUERIES)])?;
-        let method = if view.answers[1].exists() { DnsMethod::Stateless } else { DnsMethod::Nat };
-        Ok(Self { nft, method: view.answers[0].exists().then_some(method) })
+        let (nft, view) = Nft::open(&[Request::Table(TABLE), Request::Chain(TABLE, stateless::QUERIES)])?;
+        let method = if view.replies[1].exists() { DnsMethod::Stateless } else { DnsMethod::Nat };
+        Ok(Self { nft, method: view.replies[0].exists().then_some(method) })
     }
 
     /// Returns the method of the installed rules, or `None` if there are no rules.
@@ -138,19 +138,19 @@ impl DnsRedirection {
         let chains = chains(method, &targets);
         let wanted = elements(&targets);
 
-        let of_chains = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name));
-        let questions: Vec<Question<'_>> = of_chains.chain(wanted.iter().map(Question::Element)).collect();
-        let answers = self.nft.ask(&questions)?.answers;
-        let (of_chains, of_elements) = answers.split_at(chains.len());
-        let has_rules = |(chain, answer): (&Chain, &Answer)| {
-            answer.chain().is_some_and(|state| state.uses as usize >= chain.rules.len())
+        let of_chains = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name));
+        let requests: Vec<Request<'_>> = of_chains.chain(wanted.iter().map(Request::Element)).collect();
+        let replies = self.nft.ask(&requests)?.replies;
+        let (of_chains, of_elements) = replies.split_at(chains.len());
+        let has_rules = |(chain, reply): (&Chain, &Reply)| {
+            reply.chain().is_some_and(|state| state.uses as usize >= chain.rules.len())
         };
-        Ok(chains.iter().zip(of_chains).all(has_rules) && of_elements.iter().all(Answer::exists))
+        Ok(chains.iter().zip(of_chains).all(has_rules) && of_elements.iter().all(Reply::exists))
     }
 
     fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
-        let questions: Vec<Question<'_>> = chains.iter().map(|chain| Question::Chain(TABLE, &chain.name)).collect();
-        Ok(have_all_rules(chains, &self.nft.ask(&questions)?.answers))
+        let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
+        Ok(have_all_rules(chains, &self.nft.ask(&requests)?.replies))
     }
 }
 

@@ -9,22 +9,22 @@ use crate::conntrack::IsOwnAddress;
 use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::foreign::iptables_accept;
-use crate::foreign::other_tables::{self, ASK_FIREWALLD};
+use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::records::has_other_setting;
 use crate::iptables::programs;
 use crate::nftables::definition::INET;
 use crate::nftables::ruleset::Installed;
 use crate::nftables::{Required, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
-use crate::wire::{Answer, Nft, cache};
+use crate::wire::{Nft, Reply, cache};
 
 /// The firewall of the network namespace in which it is first used.
 #[derive(Debug)]
 pub struct HostFirewall {
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
-    /// The answers to [`upgrade::QUESTIONS`], until [`HostFirewall::upgrade`] has used them.
-    versions: Vec<Answer>,
+    /// The replies to [`upgrade::REQUESTS`], until [`HostFirewall::upgrade`] has used them.
+    versions: Vec<Reply>,
     /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether a comparison has found a subnet missing from its firewalld zone.
@@ -96,12 +96,12 @@ impl HostFirewall {
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, versions, has_modules, .. } = self;
         let open = || {
-            let questions = [&upgrade::QUESTIONS[..], &modules::QUESTIONS].concat();
-            let (mut nft, view) = Nft::open(&questions)?;
+            let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS].concat();
+            let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
-            *versions = view.answers;
-            let nat_chains = versions.split_off(upgrade::QUESTIONS.len());
-            *has_modules = nat_chains.iter().any(Answer::exists).then_some(Ok(()));
+            *versions = view.replies;
+            let nat_chains = versions.split_off(upgrade::REQUESTS.len());
+            *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
         };
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
@@ -161,34 +161,34 @@ impl HostFirewall {
         let is_firewall_plugin = admin.is_some();
         let admin = admin.unwrap_or(ADMIN_CHAIN);
         let accepts = required.accepts();
-        let mut questions = iptables_accept::questions(&accepts);
+        let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
-            questions.push(ASK_FIREWALLD);
+            requests.push(FIREWALLD_REQUEST);
         }
 
-        let mut last_answers = Vec::new();
-        let mut accept = |nft: &mut Nft, answers: &[Answer]| {
-            last_answers = answers.to_vec();
-            iptables_accept::create(nft, &accepts, answers, admin)
+        let mut last_replies = Vec::new();
+        let mut accept = |nft: &mut Nft, replies: &[Reply]| {
+            last_replies = replies.to_vec();
+            iptables_accept::create(nft, &accepts, replies, admin)
         };
         let nft = self.required_nft()?;
-        let mut result = ruleset::install(nft, &required, &questions, &mut accept);
+        let mut result = ruleset::install(nft, &required, &requests, &mut accept);
         if result.as_ref().is_err_and(|error| WITHOUT_BRIDGES.contains(&error.errno))
             && required.remove_router_advertisements()
         {
-            result = ruleset::install(nft, &required, &questions, &mut accept);
+            result = ruleset::install(nft, &required, &requests, &mut accept);
         }
 
         let installed = result.map_err(|error| explain(error, nft))?;
         self.note(installed);
-        self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_answers);
+        self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
         let is_new = installed.has_new_chains || installed.had_loaded_users;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
         if !accepts.is_empty() {
-            self.plan_zone(&owner.network, intents, &accepts, last_answers.last());
+            self.plan_zone(&owner.network, intents, &accepts, last_replies.last());
         }
         Ok(())
     }
@@ -233,8 +233,8 @@ impl HostFirewall {
         let nft = self.required_nft()?;
         let mut differences = ruleset::compare(nft, &required)?;
         if !accepts.is_empty() {
-            let answers = nft.ask(&iptables_accept::questions(&accepts))?.answers;
-            differences.extend(iptables_accept::compare(nft, &accepts, &answers)?);
+            let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
+            differences.extend(iptables_accept::compare(nft, &accepts, &replies)?);
             differences.extend(iptables_accept::compare_legacy(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }

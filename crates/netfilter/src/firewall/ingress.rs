@@ -10,7 +10,7 @@ use crate::nftables::ingress::hosts::{self, IngressHost};
 use crate::nftables::ingress::ports;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ports::{HeldPort, list};
-use crate::wire::{Nft, Question};
+use crate::wire::{Nft, Request};
 
 impl HostFirewall {
     /// Returns the published ports of all containers on this host.
@@ -43,7 +43,7 @@ impl HostFirewall {
 pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();
-    if nft.ask(&[Question::Chain(INET, &chain)])?.answers[0].exists() {
+    if nft.ask(&[Request::Chain(INET, &chain)])?.replies[0].exists() {
         return Ok(());
     }
     let message = "the network does not have \"ingress\": true in the entry of vxlan-overlay";

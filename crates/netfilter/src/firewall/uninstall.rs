@@ -6,7 +6,7 @@ use super::host::{ADMIN_CHAIN, HostFirewall};
 use crate::iptables::unused;
 use crate::nftables::definition::{BRIDGE, INET};
 use crate::nftables::features::forward_filter::ADMIN;
-use crate::wire::{Question, Step};
+use crate::wire::{Request, Step};
 
 impl HostFirewall {
     /// Deletes cnm's tables, and the unused chains of the plugin `firewall` in iptables. No container may be
@@ -15,13 +15,13 @@ impl HostFirewall {
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
         let Some(nft) = self.nft()? else { return Ok(true) };
 
-        let view = nft.ask(&[Question::Table(INET), Question::Table(BRIDGE), Question::Chain(INET, ADMIN)])?;
-        let has_admin_rules = view.answers[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
+        let view = nft.ask(&[Request::Table(INET), Request::Table(BRIDGE), Request::Chain(INET, ADMIN)])?;
+        let has_admin_rules = view.replies[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
         let mut steps = Vec::new();
-        if view.answers[0].exists() && !has_admin_rules {
+        if view.replies[0].exists() && !has_admin_rules {
             steps.push(Step::DeleteTable(INET));
         }
-        if view.answers[1].exists() {
+        if view.replies[1].exists() {
             steps.push(Step::DeleteTable(BRIDGE));
         }
         if !steps.is_empty() {

@@ -10,9 +10,9 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::foreign::other_tables::{self, ASK_FIREWALLD};
+use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::records::{
-    ACCEPT_BESIDE_IPTABLES, accepts, has_other_setting, owner_element, records_of, setting_questions,
+    ACCEPT_BESIDE_IPTABLES, accepts, has_other_setting, owner_element, records_of, setting_requests,
 };
 use crate::foreign::{iptables_accept, zones};
 use crate::iptables::cni_forward as iptables;
@@ -20,7 +20,7 @@ use crate::iptables::programs::{Program, has_legacy_table};
 use crate::nftables::Required;
 use crate::nftables::features::forward_filter::OWNERS;
 use crate::nftables::ruleset::{self, Select};
-use crate::wire::{Answer, Nft, Question, Step};
+use crate::wire::{Nft, Reply, Request, Step};
 
 pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
@@ -96,8 +96,8 @@ impl HostFirewall {
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
-            let answers = nft.ask(&iptables_accept::questions(&in_iptables))?.answers;
-            steps.extend(iptables_accept::create(nft, &in_iptables, &answers, &forwarding.admin_chain)?);
+            let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
+            steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain)?);
             Ok((Some(generation), steps))
         })?;
         iptables_accept::create_in_legacy(
@@ -117,11 +117,11 @@ impl HostFirewall {
                 let required = Required::beside_iptables(owner, forwarding);
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let accepts = required.accepts();
-                let answers = nft.ask(&[setting_questions(&accepts), vec![ASK_FIREWALLD]].concat())?.answers;
-                self.has_changed_setting |= has_other_setting(&accepts, &answers);
+                let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
+                self.has_changed_setting |= has_other_setting(&accepts, &replies);
                 self.note(installed);
                 self.restore_in_other_tables(&accepts)?;
-                self.plan_zone(&owner.network, intents, &accepts, answers.last());
+                self.plan_zone(&owner.network, intents, &accepts, replies.last());
             }
         }
         Ok(())
@@ -138,7 +138,7 @@ impl HostFirewall {
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
-                if is_stated && !nft.ask(&setting_questions(&accepts))?.answers.iter().any(Answer::exists) {
+                if is_stated && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
                     differences.push("the chain that records acceptPublishedPorts is missing".into());
                 }
                 differences.extend(self.compare_zone(intents, &accepts)?);
@@ -159,11 +159,11 @@ impl HostFirewall {
             }
             // With `backend: iptables`, the reference plugin uses iptables even while firewalld runs.
             let mut nft = self.nft()?;
-            let answers = match &mut nft {
-                Some(nft) => nft.ask(&iptables::QUESTIONS)?.answers,
+            let replies = match &mut nft {
+                Some(nft) => nft.ask(&iptables::REQUESTS)?.replies,
                 None => Vec::new(),
             };
-            let programs = iptables::find(nft.as_deref_mut(), &answers, &[forwarding])?;
+            let programs = iptables::find(nft.as_deref_mut(), &replies, &[forwarding])?;
             if !iptables::is_by_reference(nft, &programs, forwarding)? {
                 return Ok(false);
             }
@@ -179,12 +179,12 @@ impl HostFirewall {
         let known: Vec<&Forwarding> = forwardings(&known).collect();
         let element = owner_element(owner);
 
-        let mut answers = match self.nft()? {
-            Some(nft) => nft.ask(&[&[Question::Element(&element)], &iptables::QUESTIONS[..]].concat())?.answers,
-            None => vec![Answer::Absent],
+        let mut replies = match self.nft()? {
+            Some(nft) => nft.ask(&[&[Request::Element(&element)], &iptables::REQUESTS[..]].concat())?.replies,
+            None => vec![Reply::Absent],
         };
-        let has_elements = answers.remove(0).exists();
-        let programs = iptables::find(self.nft()?, &answers, &known)?;
+        let has_elements = replies.remove(0).exists();
+        let programs = iptables::find(self.nft()?, &replies, &known)?;
         self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|one| *one == tag)
     }
 
@@ -197,14 +197,14 @@ impl HostFirewall {
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
 
-        let (has_elements, answers) = match self.nft()? {
+        let (has_elements, replies) = match self.nft()? {
             Some(nft) => {
                 let has_elements = nft.elements(&[&OWNERS])?.iter().any(|element| ruleset::is_of(element, &select));
-                (has_elements, nft.ask(&iptables::QUESTIONS)?.answers)
+                (has_elements, nft.ask(&iptables::REQUESTS)?.replies)
             }
             None => (false, Vec::new()),
         };
-        let programs = iptables::find(self.nft()?, &answers, &[])?;
+        let programs = iptables::find(self.nft()?, &replies, &[])?;
         self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 

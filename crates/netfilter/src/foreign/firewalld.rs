@@ -20,13 +20,13 @@ const POLICIES: [&str; 2] = ["/usr/share/dbus-1/system.d/FirewallD.conf", "/etc/
 /// The system bus, unless `DBUS_SYSTEM_BUS_ADDRESS` names another socket.
 const SOCKET: &str = "/run/dbus/system_bus_socket";
 
-/// Calls a method with strings as arguments, and returns its answer as busctl prints it: `b true`, `s "trusted"`.
+/// Calls a method with strings as arguments, and returns its reply as busctl prints it: `b true`, `s "trusted"`.
 fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, KernelError> {
     let busctl = programs::find("busctl", "systemd")?;
     let signature = "s".repeat(arguments.len());
     let words = [&["--system", "--timeout=30", "call"], &object[..], &[method, &signature], arguments].concat();
-    let answer = programs::run(&busctl, &words, "");
-    answer
+    let reply = programs::run(&busctl, &words, "");
+    reply
         .map(|text| text.trim().to_owned())
         .map_err(|error| KernelError { message: format!("D-Bus: {}", error.message), ..error })
 }
@@ -37,7 +37,7 @@ pub(crate) fn is_running() -> bool {
     // Ignore the host's bus in a rootless runtime: the host's firewalld does not filter that namespace's packets.
     let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
     (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
-        && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|answer| answer == "b true")
+        && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|reply| reply == "b true")
 }
 
 /// A source subnet or an interface that is bound to a firewalld zone.

@@ -7,7 +7,7 @@ use model::{Family, KernelError};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
-use crate::foreign::records::{setting_questions, with_answered_settings, with_settings};
+use crate::foreign::records::{setting_requests, with_settings, with_settings_from_replies};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant;
@@ -16,7 +16,7 @@ use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
 use crate::iptables::rule::{Match, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::upgrade::outdated_rules::outdated_subnet_rules;
-use crate::wire::{Answer, Nft, Question, Step};
+use crate::wire::{Nft, Reply, Request, Step};
 
 /// The kernel's use count of a complete subnet chain: its two rules, and the jump to it.
 const USES: usize = 3;
@@ -39,31 +39,27 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
     ]
 }
 
-/// Returns the questions whose answers [`compare`] needs.
-pub(crate) fn questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
-    let questions = by_family(accepts).flat_map(|(family, some)| {
+/// Returns the requests whose replies [`compare`] needs.
+pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
+    let requests = by_family(accepts).flat_map(|(family, some)| {
         let chains = std::iter::once(FORWARD).chain(some.into_iter().map(|accept| accept.chain.as_str()));
-        chains.map(move |chain| Question::Chain(nft_table(family, FILTER), chain))
+        chains.map(move |chain| Request::Chain(nft_table(family, FILTER), chain))
     });
-    let ufw = Question::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
-    let ufw6 = Question::Chain(nft_table(Family::V6, FILTER), UFW6_CHAIN);
-    setting_questions(accepts).into_iter().chain([ufw, ufw6]).chain(questions).collect()
+    let ufw = Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
+    let ufw6 = Request::Chain(nft_table(Family::V6, FILTER), UFW6_CHAIN);
+    setting_requests(accepts).into_iter().chain([ufw, ufw6]).chain(requests).collect()
 }
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
 ///
 /// A host that has neither iptables nor its chain `FORWARD` needs no rules. They would even do harm: without iptables,
 /// nft(8) cannot load a saved ruleset that contains them.
-pub(crate) fn compare(
-    nft: &mut Nft,
-    accepts: &[ForwardAccept],
-    answers: &[Answer],
-) -> Result<Vec<String>, KernelError> {
-    let mut answers = answers.iter();
-    let accepts = with_answered_settings(nft, accepts, &mut answers)?;
-    let has_ufw = answers.by_ref().take(2).filter(|answer| answer.exists()).count() > 0;
+pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
+    let mut replies = replies.iter();
+    let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
+    let has_ufw = replies.by_ref().take(2).filter(|reply| reply.exists()).count() > 0;
 
-    let mut states = answers.map(Answer::chain);
+    let mut states = replies.map(Reply::chain);
     let mut differences = Vec::new();
     for (family, some) in by_family(&accepts) {
         let state = states.next().flatten();
@@ -131,15 +127,15 @@ fn find_differences(
 }
 
 /// Returns the steps that create the missing accept rules in `iptables-nft`. The caller passes the kernel's replies to
-/// [`questions`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
+/// [`requests`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
 /// firewall may start later.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
-    answers: &[Answer],
+    replies: &[Reply],
     admin: &str,
 ) -> Result<Vec<Step>, KernelError> {
-    if compare(nft, accepts, answers)?.is_empty() {
+    if compare(nft, accepts, replies)?.is_empty() {
         return Ok(Vec::new());
     }
     let accepts = with_settings(nft, accepts)?;

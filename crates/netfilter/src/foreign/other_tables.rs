@@ -9,14 +9,14 @@ use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections}
 use crate::foreign::records::with_settings;
 use crate::nftables::definition::INET;
 use crate::wire::{
-    Hook, ListedChain, ListedRule, Nft, Operator, Question, Rule, Selector, Step, Table, TableFamily, Verdict,
+    Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
 };
 
 /// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
 /// The request for firewalld's table, which exists while firewalld runs with its nftables backend.
-pub(crate) const ASK_FIREWALLD: Question<'static> = Question::Table(FIREWALLD);
+pub(crate) const FIREWALLD_REQUEST: Request<'static> = Request::Table(FIREWALLD);
 
 /// A base chain of another program for forwarded packets.
 pub(crate) struct ForwardChain {

@@ -12,7 +12,7 @@ use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConne
 use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, marks};
 use crate::nftables::features::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
-use crate::wire::{Answer, Element, Key, Nft, Question};
+use crate::wire::{Element, Key, Nft, Reply, Request};
 
 /// An empty chain that records that a subnet needs a [`ForwardAccept`]. No packet passes it. `chain_users` lists its
 /// owners.
@@ -68,31 +68,31 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
 /// driver does not see the configuration of the plugin `firewall`, so the network's value is read from that plugin's
 /// record.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
-    let answers = nft.ask(&setting_questions(accepts))?.answers;
-    with_answered_settings(nft, accepts, &mut answers.iter())
+    let replies = nft.ask(&setting_requests(accepts))?.replies;
+    with_settings_from_replies(nft, accepts, &mut replies.iter())
 }
 
 /// Returns the requests for the chains whose existence records `acceptPublishedPorts`.
-pub(crate) fn setting_questions(accepts: &[ForwardAccept]) -> Vec<Question<'_>> {
-    accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Question::Chain(INET, name)).collect()
+pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
+    accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Request::Chain(INET, name)).collect()
 }
 
-/// Whether the replies to [`setting_questions`] show a recorded `acceptPublishedPorts` that differs from the value in
+/// Whether the replies to [`setting_requests`] show a recorded `acceptPublishedPorts` that differs from the value in
 /// `accepts`.
-pub(crate) fn has_other_setting(accepts: &[ForwardAccept], answers: &[Answer]) -> bool {
-    let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(answers);
-    chains.any(|((_, value), answer)| answer.exists() && accepts[0].accepts_published != Some(*value))
+pub(crate) fn has_other_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
+    let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(replies);
+    chains.any(|((_, value), reply)| reply.exists() && accepts[0].accepts_published != Some(*value))
 }
 
-/// Like [`with_settings`], for a caller that has already sent the [`setting_questions`]. Consumes their replies.
-pub(crate) fn with_answered_settings(
+/// Like [`with_settings`], for a caller that has already sent the [`setting_requests`]. Consumes their replies.
+pub(crate) fn with_settings_from_replies(
     nft: &mut Nft,
     incomplete: &[ForwardAccept],
-    answers: &mut Iter<'_, Answer>,
+    replies: &mut Iter<'_, Reply>,
 ) -> Result<Vec<ForwardAccept>, KernelError> {
     let mut complete = incomplete.to_vec();
     for accept in &mut complete {
-        let existing = accept.setting_chains.iter().zip(answers.by_ref()).filter(|(_, answer)| answer.exists());
+        let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
             // The network's records are named after its subnet, not after the ingress addresses. Find them by the

@@ -13,11 +13,11 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member, ZoneMembers};
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::other_tables::ASK_FIREWALLD;
+use crate::foreign::other_tables::FIREWALLD_REQUEST;
 use crate::foreign::records::{existing_accepts, zoned_element};
 use crate::nftables::features::forward_filter::ZONED;
 use crate::wire::cache::Cache;
-use crate::wire::{Answer, Element, Nft, Question, Step};
+use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// The default firewalld zone for the subnets of containers.
 const ZONE: &str = "trusted";
@@ -64,16 +64,16 @@ fn filters_bridged_packets() -> bool {
 }
 
 impl HostFirewall {
-    /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the answer to [`ASK_FIREWALLD`].
+    /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the reply to [`FIREWALLD_REQUEST`].
     pub(crate) fn plan_zone(
         &mut self,
         network: &str,
         intents: &[Intent],
         accepts: &[ForwardAccept],
-        table: Option<&Answer>,
+        table: Option<&Reply>,
     ) {
         let (zone, is_demanded) = zone(intents);
-        let handle = match table.and_then(Answer::table) {
+        let handle = match table.and_then(Reply::table) {
             Some(handle) => handle,
             // firewalld has no table if its own backend is iptables.
             None if is_demanded => 0,
@@ -96,15 +96,15 @@ impl HostFirewall {
             let element =
                 |member| Element { comment: comment.clone(), has_writer_mark: true, ..zoned_element(handle, member) };
             let elements: Vec<Element> = members.iter().map(element).collect();
-            let answers = nft.ask(&elements.iter().map(Question::Element).collect::<Vec<_>>())?.answers;
+            let replies = nft.ask(&elements.iter().map(Request::Element).collect::<Vec<_>>())?.replies;
 
-            for ((member, element), answer) in members.iter().zip(&elements).zip(answers) {
-                if is_added(&answer) && !has_left_zone {
+            for ((member, element), reply) in members.iter().zip(&elements).zip(replies) {
+                if is_added(&reply) && !has_left_zone {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
                 // Look again: the previous holder of the lock may have added the member.
-                if has_left_zone || !is_added(&nft.ask(&[Question::Element(element)])?.answers[0]) {
+                if has_left_zone || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
                     add_member(nft, &network, member, element)?;
                 }
             }
@@ -120,8 +120,8 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let (zone, is_demanded) = zone(intents);
         let nft = self.required_nft()?;
-        let view = nft.ask(&[ASK_FIREWALLD])?;
-        let has_table = view.answers.iter().any(Answer::exists);
+        let view = nft.ask(&[FIREWALLD_REQUEST])?;
+        let has_table = view.replies.iter().any(Reply::exists);
         if !has_table && !is_demanded {
             return Ok(Vec::new());
         }
@@ -144,8 +144,8 @@ impl HostFirewall {
 
 /// Whether the reply is an element of [`ZONED`] that proves that its member is in the zone. An element from a saved
 /// ruleset proves nothing: after a reboot, firewalld's new table can have the same handle.
-fn is_added(answer: &Answer) -> bool {
-    matches!(answer, Answer::Element(element) if element.has_writer_mark)
+fn is_added(reply: &Reply) -> bool {
+    matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
 
 /// Adds a member to the zone in the element's comment, and records the element in [`ZONED`]. The caller must hold the

@@ -17,7 +17,7 @@ use crate::iptables::programs::{Program, with_rules};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
-use crate::wire::{Answer, Nft, Question, Verdict};
+use crate::wire::{Nft, Reply, Request, Verdict};
 
 /// The chain that says who owns an address.
 const OWNERS: &str = "CNM-FORWARD";
@@ -289,22 +289,22 @@ pub(crate) fn is_by_reference(
     Ok(true)
 }
 
-/// The questions whose answers [`find`] needs: whether the nf_tables variant has the chains, IPv4 before IPv6.
-pub(crate) const QUESTIONS: [Question<'static>; 4] = [
-    Question::Chain(nft_table(Family::V4, FILTER), OWNERS),
-    Question::Chain(nft_table(Family::V6, FILTER), OWNERS),
-    Question::Chain(nft_table(Family::V4, FILTER), CNI_FORWARD),
-    Question::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
+/// The requests whose replies [`find`] needs: whether the nf_tables variant has the chains, IPv4 before IPv6.
+pub(crate) const REQUESTS: [Request<'static>; 4] = [
+    Request::Chain(nft_table(Family::V4, FILTER), OWNERS),
+    Request::Chain(nft_table(Family::V6, FILTER), OWNERS),
+    Request::Chain(nft_table(Family::V4, FILTER), CNI_FORWARD),
+    Request::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
 /// Returns the variants of iptables that may hold forwarding rules. The reference plugin's rules name no owner, so they
 /// are searched only in families with a `known` address.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
-    answers: &[Answer],
+    replies: &[Reply],
     known: &[&Forwarding],
 ) -> Result<Vec<Program>, KernelError> {
-    let exists = |at: usize| answers.get(at).is_some_and(Answer::exists);
+    let exists = |at: usize| replies.get(at).is_some_and(Reply::exists);
     let mut in_nft = [exists(0), exists(1)];
     let Some(nft) = nft else { return Ok(with_rules(in_nft, FILTER)) };
     for family in Family::BOTH {

@@ -12,8 +12,8 @@ use crate::iptables::extensions::Extension;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::wire::attributes::*;
 use crate::wire::{
-    self, ESTABLISHED_RELATED, Expression, FIRST, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
-    Question, Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
+    self, ESTABLISHED_RELATED, Expression, FIRST, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator, Request,
+    Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
 };
 
 /// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
@@ -88,7 +88,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
             && let Some(hook) = hook(name, chain)
         {
             let create = Step::AddChain(table, chain.clone(), Some(hook));
-            if !steps.contains(&create) && !nft.ask(&[Question::Chain(table, chain)])?.answers[0].exists() {
+            if !steps.contains(&create) && !nft.ask(&[Request::Chain(table, chain)])?.replies[0].exists() {
                 steps.extend([Step::AddTable(table, ""), create]);
             }
         }

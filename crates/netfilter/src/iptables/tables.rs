@@ -19,7 +19,7 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::{self, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, with_rules};
 use crate::iptables::rule::Rule;
-use crate::wire::{Answer, ChainState, Nft, Question};
+use crate::wire::{ChainState, Nft, Reply, Request};
 
 /// The table with the chain `FORWARD`.
 pub(crate) const FILTER: &str = "filter";
@@ -254,7 +254,7 @@ fn chain_state(
     table: &'static str,
     name: &str,
 ) -> Result<Option<ChainState>, KernelError> {
-    Ok(nft.ask(&[Question::Chain(nft_table(family, table), name)])?.answers[0].chain())
+    Ok(nft.ask(&[Request::Chain(nft_table(family, table), name)])?.replies[0].chain())
 }
 
 /// Returns the change that adds a rule after the `first` rules of a chain.
@@ -339,12 +339,12 @@ pub(crate) fn find_programs(
     table: &'static str,
     chain: Option<&str>,
 ) -> Result<Vec<Program>, KernelError> {
-    let questions = Family::BOTH.map(|family| {
+    let requests = Family::BOTH.map(|family| {
         let table = nft_table(family, table);
-        chain.map_or(Question::Table(table), |chain| Question::Chain(table, chain))
+        chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
     });
-    let answers = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&questions).map(|view| view.answers))?;
-    Ok(with_rules([0, 1].map(|at| answers.get(at).is_some_and(Answer::exists)), table))
+    let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
+    Ok(with_rules([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
 }
 
 /// Whether one of the variants has a chain.

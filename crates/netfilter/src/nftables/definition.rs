@@ -14,9 +14,7 @@
 use ipnet::IpNet;
 use model::{Family, Owner, OwnerTag};
 
-use crate::wire::{
-    Answer, DataType, Element, Hook, Key, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict,
-};
+use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
 
 /// cnm's table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
@@ -88,15 +86,15 @@ impl Chain {
     }
 }
 
-/// Whether the kernel's use counts in `answers` show that each chain has all its rules. This works only if all jumps to
+/// Whether the kernel's use counts in `replies` show that each chain has all its rules. This works only if all jumps to
 /// the chains come from `chains` themselves.
-pub(crate) fn have_all_rules(chains: &[Chain], answers: &[Answer]) -> bool {
+pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     // A chain's use count is the number of its rules plus the number of jumps to it.
     let uses = |chain: &Chain| {
         let rules = chains.iter().flat_map(|other| &other.rules);
         chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
     };
-    let counted = answers.iter().map(|answer| answer.chain().map(|state| state.uses as usize));
+    let counted = replies.iter().map(|reply| reply.chain().map(|state| state.uses as usize));
     counted.eq(chains.iter().map(|chain| Some(uses(chain))))
 }
 

@@ -4,11 +4,11 @@ use model::errno::ENOENT;
 use model::{Family, KernelError};
 
 use crate::nftables::definition::INET;
-use crate::wire::{Expression, Hook, HookPoint, Nft, Question, Rule, Step};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
 /// Requests for cnm's NAT chains. If one of the chains exists, the kernel has the modules.
-pub(crate) const QUESTIONS: [Question<'static>; 2] =
-    [Question::Chain(INET, "ipmasq-postrouting"), Question::Chain(INET, "publish-prerouting")];
+pub(crate) const REQUESTS: [Request<'static>; 2] =
+    [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];
 
 /// Fails with the name of the first missing kernel module. The test is a dry run that takes about 10 ms.
 pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use model::{KernelError, Owner, OwnerTag};
 
-use crate::wire::{Answer, ListedRule, Nft, Question, Step, Table, TableFamily};
+use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
 /// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment names the
 /// owner.
@@ -53,9 +53,9 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let id = format!("{}-{}", owner.container, owner.ifname);
     // The first chain jumps to the second.
     let chains = [format!("cni-br-iface-{id}"), format!("cni-br-iface-{id}-mac")];
-    let [first, second] = chains.each_ref().map(|chain| Question::Chain(SPOOF_CHECK, chain));
+    let [first, second] = chains.each_ref().map(|chain| Request::Chain(SPOOF_CHECK, chain));
     let exist: Vec<bool> =
-        nft.ask(&[Question::Table(MASQUERADE), first, second])?.answers.iter().map(Answer::exists).collect();
+        nft.ask(&[Request::Table(MASQUERADE), first, second])?.replies.iter().map(Reply::exists).collect();
 
     let mut steps = if exist[0] { masquerading(nft, owner)? } else { Vec::new() };
     if exist[1] || exist[2] {
@@ -79,9 +79,9 @@ pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<Owner
 /// Returns the steps that delete a container's published ports. The rules do not name a network: the reference plugin,
 /// too, deletes the ports of all networks.
 fn ports(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
-    let answers = nft.ask(&PORTS.map(Question::Table))?.answers;
+    let replies = nft.ask(&PORTS.map(Request::Table))?.replies;
     let mut steps = Vec::new();
-    for (table, _) in PORTS.into_iter().zip(answers).filter(|(_, answer)| answer.exists()) {
+    for (table, _) in PORTS.into_iter().zip(replies).filter(|(_, reply)| reply.exists()) {
         for chain in PORT_CHAINS {
             steps.extend(delete_rules(nft, table, chain, |comment| comment == owner.container)?);
         }

@@ -14,7 +14,7 @@ use crate::nftables::definition::{Base, Chain, INET, SharedChain, USERS};
 use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
 use crate::nftables::users;
-use crate::wire::{Answer, Element, MAX_STEPS, Nft, Question, Rule, Set, Step, Table, View};
+use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Table, View};
 
 /// Selects elements by the tag in their comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
@@ -26,8 +26,8 @@ pub(super) struct Seen {
     chains: Vec<SeenChain>,
     /// Each required element, paired with the element that the kernel has for the same key.
     pub(super) elements: Vec<(Element, Option<Element>)>,
-    /// The answers to the questions of the caller.
-    pub(super) answers: Vec<Answer>,
+    /// The replies to the requests of the caller.
+    pub(super) replies: Vec<Reply>,
 }
 
 struct SeenChain {
@@ -37,29 +37,28 @@ struct SeenChain {
     uses: Option<u32>,
 }
 
-/// Looks for the required objects, and sends the caller's `questions`, in one send.
-pub(super) fn look_up(nft: &mut Nft, required: &Required, questions: &[Question<'_>]) -> Result<Seen, KernelError> {
+/// Looks for the required objects, and sends the caller's `requests`, in one send.
+pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_>]) -> Result<Seen, KernelError> {
     let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
     let mut elements: Vec<Element> = required.chains.iter().flat_map(SharedChain::elements).collect();
     elements.extend_from_slice(&required.elements);
 
     let all_chains = bases.iter().flat_map(|(_, chains)| chains).chain(&chains);
-    let mut all_questions: Vec<Question<'_>> =
-        all_chains.map(|chain| Question::Chain(chain.table, &chain.name)).collect();
-    all_questions.extend(elements.iter().map(Question::Element));
-    all_questions.extend_from_slice(questions);
-    let View { generation, answers } = nft.ask(&all_questions)?;
+    let mut all_requests: Vec<Request<'_>> = all_chains.map(|chain| Request::Chain(chain.table, &chain.name)).collect();
+    all_requests.extend(elements.iter().map(Request::Element));
+    all_requests.extend_from_slice(requests);
+    let View { generation, replies } = nft.ask(&all_requests)?;
 
-    let mut answers = answers.into_iter();
+    let mut replies = replies.into_iter();
     let mut see = |wanted| {
-        let state = answers.next().and_then(|answer| answer.chain());
+        let state = replies.next().and_then(|reply| reply.chain());
         SeenChain { wanted, uses: state.map(|state| state.uses) }
     };
     let bases = bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut see).collect())).collect();
     let chains = chains.into_iter().map(see).collect();
-    let elements = elements.into_iter().map(|wanted| (wanted, answers.next().and_then(Answer::element))).collect();
-    Ok(Seen { generation, bases, chains, elements, answers: answers.collect() })
+    let elements = elements.into_iter().map(|wanted| (wanted, replies.next().and_then(Reply::element))).collect();
+    Ok(Seen { generation, bases, chains, elements, replies: replies.collect() })
 }
 
 impl Seen {
@@ -140,8 +139,8 @@ pub(super) fn compare_rules(
     Ok(None)
 }
 
-/// Plans more steps for a transaction, from the answers to the caller's questions.
-pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Answer]) -> Result<Vec<Step>, KernelError>;
+/// Plans more steps for a transaction, from the replies to the caller's requests.
+pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<Vec<Step>, KernelError>;
 
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -158,12 +157,12 @@ pub(crate) struct Installed {
 pub(crate) fn install(
     nft: &mut Nft,
     required: &Required,
-    questions: &[Question<'_>],
+    requests: &[Request<'_>],
     plan_more: PlanMore<'_>,
 ) -> Result<Installed, KernelError> {
     let mut installed = Installed::default();
     nft.transact(|nft| {
-        let seen = look_up(nft, required, questions)?;
+        let seen = look_up(nft, required, requests)?;
         let new = required.chains.iter().zip(&seen.chains).filter(|(_, seen)| seen.uses.is_none());
         let mut new: Vec<SharedChain> = new.map(|(chain, _)| chain.clone()).collect();
         installed.has_new_chains |= !new.is_empty();
@@ -181,7 +180,7 @@ pub(crate) fn install(
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
         steps.extend(other_tables::correct(nft, &records::accepts(&new))?);
-        steps.extend(plan_more(nft, &seen.answers)?);
+        steps.extend(plan_more(nft, &seen.replies)?);
         Ok((Some(seen.generation), steps))
     })?;
     Ok(installed)
@@ -263,13 +262,13 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
         // The configuration or the MAC address may have changed since ADD, but the name of the bridge port has not.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
-        let questions: Vec<Question<'_>> = std::iter::once(&port).chain(&elements).map(Question::Element).collect();
-        let answers = nft.ask(&questions)?.answers;
+        let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
+        let replies = nft.ask(&requests)?.replies;
 
-        if !answers.iter().any(Answer::exists) {
+        if !replies.iter().any(Reply::exists) {
             return Ok(());
         }
-        if !elements.is_empty() && answers.iter().all(Answer::exists) {
+        if !elements.is_empty() && replies.iter().all(Reply::exists) {
             return delete_existing(nft, &elements, &is_own);
         }
     }
@@ -323,9 +322,9 @@ pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
 /// Deletes the given elements, if they still exist and belong to a selected owner.
 fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
     for chunk in elements.chunks(MAX_STEPS) {
-        let questions: Vec<Question<'_>> = chunk.iter().map(Question::Element).collect();
+        let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
         nft.transact(|nft| {
-            let existing = nft.ask(&questions)?.answers.into_iter().filter_map(Answer::element);
+            let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
             // Other changes do not matter, so the generation is not sent.
             Ok((None, existing.filter(|element| is_of(element, select)).map(Step::DeleteElement).collect()))
         })?;

@@ -16,7 +16,7 @@ use crate::nftables::required::Required;
 use crate::nftables::ruleset::{self, is_of, look_up};
 use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
-use crate::wire::{Answer, Element, Key, MAX_STEPS, Nft, Question, Step, View};
+use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
 /// The set elements that an overlay requires.
 struct Wanted {
@@ -70,11 +70,11 @@ impl Wanted {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
         let required = self.required();
-        let mut seen = look_up(nft, &required, &[Question::Chain(INET, &chain.name)])?;
+        let mut seen = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = seen.create_chains(nft)?;
         let found = seen.elements.pop().and_then(|(_, found)| found);
         // The use count of a complete chain is the number of its rules, plus one jump.
-        let uses = seen.answers.first().and_then(Answer::chain).map_or(0, |chain| chain.uses as usize);
+        let uses = seen.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
 
         match &found {
@@ -159,8 +159,8 @@ pub(crate) fn set_hosts(
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
-            let View { generation, answers } = nft.ask(&[Question::Element(&place)])?;
-            let found = answers.into_iter().find_map(Answer::element);
+            let View { generation, replies } = nft.ask(&[Request::Element(&place)])?;
+            let found = replies.into_iter().find_map(Reply::element);
             let registration = found.filter(|found| dynamic.contains(&found.comment));
             let mut steps = Vec::new();
             if registration.is_some() {

@@ -6,8 +6,8 @@ mod expression;
 mod message;
 mod notification;
 mod object;
-mod question;
 mod read;
+mod request;
 mod rule;
 mod set;
 mod socket;
@@ -18,10 +18,10 @@ pub(crate) use expression::{
 };
 pub(crate) use notification::{Event, Notification};
 pub(crate) use object::{Hook, HookPoint, Table, TableFamily, Verdict};
-pub(crate) use question::{Answer, Question, View};
 pub(crate) use read::{
     ChainState, ListedChain, ListedRule, be32, expressions, may_accept_new, rule as read_rule, rule_handle, verdict,
 };
+pub(crate) use request::{Reply, Request, View};
 pub(crate) use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule};
 pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, octets};
 pub(crate) use socket::Nft;

@@ -1,4 +1,4 @@
-//! Reads the kernel's answers.
+//! Reads the kernel's replies.
 
 use netlink::{Attributes, Message, read_text};
 

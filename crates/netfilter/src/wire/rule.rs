@@ -246,8 +246,8 @@ impl Rule {
     }
 
     /// Looks up a route, and compares the result.
-    fn fib(self, result: u32, flags: u32, operator: Operator, answer: u32) -> Self {
-        let bytes = answer.to_ne_bytes().to_vec();
+    fn fib(self, result: u32, flags: u32, operator: Operator, reply: u32) -> Self {
+        let bytes = reply.to_ne_bytes().to_vec();
         self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])
     }
 

@@ -13,8 +13,8 @@ use crate::wire::attributes::*;
 use crate::wire::cache;
 use crate::wire::message::{HEADER, MessageType, SUBSYSTEM, header};
 use crate::wire::object::Table;
-use crate::wire::question::{Answer, Question, View};
 use crate::wire::read::{self, ListedChain, ListedRule};
+use crate::wire::request::{Reply, Request, View};
 use crate::wire::set::{Element, Set, SetType};
 use crate::wire::step::Step;
 
@@ -23,7 +23,7 @@ const BATCH_END: u16 = 17;
 
 /// The maximum number of requests per send. Each gets two datagrams in reply, and all of them must fit into the
 /// socket's buffer (about 200 KiB).
-const MAX_QUESTIONS: usize = 32;
+const MAX_REQUESTS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
@@ -63,10 +63,10 @@ pub(crate) struct Nft {
 impl Nft {
     /// Opens a socket in the calling thread's network namespace, and sends the first requests. Fails if the kernel has
     /// no nf_tables.
-    pub(crate) fn open(questions: &[Question<'_>]) -> Result<(Self, View), KernelError> {
+    pub(crate) fn open(requests: &[Request<'_>]) -> Result<(Self, View), KernelError> {
         let socket = NetfilterSocket::open().map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket, has_cache: false };
-        match nft.ask(questions) {
+        match nft.ask(requests) {
             Err(error) if error.errno == EINVAL => {
                 let message = "this kernel has no nf_tables (CONFIG_NF_TABLES)";
                 Err(KernelError::new("use nftables", error.errno, message))
@@ -81,24 +81,24 @@ impl Nft {
     }
 
     /// Asks for objects in one send, or in several if there are very many.
-    pub(crate) fn ask(&mut self, questions: &[Question<'_>]) -> Result<View, KernelError> {
-        let (first, rest) = questions.split_at(questions.len().min(MAX_QUESTIONS));
+    pub(crate) fn ask(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
+        let (first, rest) = requests.split_at(requests.len().min(MAX_REQUESTS));
         let mut view = self.ask_once(first)?;
-        for chunk in rest.chunks(MAX_QUESTIONS) {
-            view.answers.extend(self.ask_once(chunk)?.answers);
+        for chunk in rest.chunks(MAX_REQUESTS) {
+            view.replies.extend(self.ask_once(chunk)?.replies);
         }
         Ok(view)
     }
 
-    fn ask_once(&mut self, questions: &[Question<'_>]) -> Result<View, KernelError> {
+    fn ask_once(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let mut batch = self.socket.batch();
         let first = batch.message(MessageType::GetGeneration.number(), flags::ACK, &header(0, 0));
-        questions.iter().for_each(|question| question.write(&mut batch));
+        requests.iter().for_each(|request| request.write(&mut batch));
 
-        let mut view = View { generation: 0, answers: vec![Answer::Absent; questions.len()] };
+        let mut view = View { generation: 0, replies: vec![Reply::Absent; requests.len()] };
         let read = |message: Message<'_>| match message.sequence.wrapping_sub(first) as usize {
             0 => view.generation = read::generation(&message),
-            index => view.answers[index - 1] = questions[index - 1].read(&message),
+            index => view.replies[index - 1] = requests[index - 1].read(&message),
         };
         let results = self.socket.exchange(&batch, read).map_err(|error| KernelError::io("ask nf_tables", &error))?;
 
@@ -107,7 +107,7 @@ impl Nft {
                 Ok(()) => {}
                 Err(refusal) if index > 0 && matches!(refusal.errno, ENOENT | ERANGE) => {}
                 Err(refusal) if index == 0 => return Err(refused("ask nf_tables for its generation", refusal)),
-                Err(refusal) => return Err(refused(questions[index - 1].describe(), refusal)),
+                Err(refusal) => return Err(refused(requests[index - 1].describe(), refusal)),
             }
         }
         Ok(view)
@@ -211,7 +211,7 @@ impl Nft {
             }
             true
         };
-        // The kernel changes everything within send(2), so all its answers are in the buffer now.
+        // The kernel changes everything within send(2), so all its replies are in the buffer now.
         while self.socket.receive_now(&mut read).map_err(io)? {}
         Ok(match refusal {
             Some((index, refusal)) => Outcome::Refused { index, refusal },

@@ -75,7 +75,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
     while !is_complete {
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            if !nft.ask(&[crate::wire::Question::Chain(BRIDGE, "ingress-hosts-prerouting")])?.answers[0].exists() {
+            if !nft.ask(&[crate::wire::Request::Chain(BRIDGE, "ingress-hosts-prerouting")])?.replies[0].exists() {
                 is_complete = true;
                 return Ok((None, Vec::new()));
             }

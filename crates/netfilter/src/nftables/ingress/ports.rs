@@ -16,7 +16,7 @@ use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_
 use crate::nftables::port_maps::{self, CONDITIONAL, maps};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::look_up;
-use crate::wire::{DataType, Element, Key, Nft, Question, Rule, Selector, Set, Step, Verdict};
+use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
 /// Maps protocol and port to the chain of the port.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
@@ -98,15 +98,15 @@ fn plan_chains(
     wanted: &BTreeMap<String, PortChain<'_>>,
     written: &mut BTreeSet<(Protocol, u16)>,
 ) -> Result<Vec<Change>, KernelError> {
-    let answers = nft.ask(&wanted.keys().map(|name| Question::Chain(INET, name)).collect::<Vec<_>>())?.answers;
+    let replies = nft.ask(&wanted.keys().map(|name| Request::Chain(INET, name)).collect::<Vec<_>>())?.replies;
     let mut existing: BTreeMap<Vec<u8>, Element> =
         nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
     let mut jumps = Jumps::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
     let mut sets = 0;
-    for ((name, chain), answer) in wanted.iter().zip(answers) {
-        let has_rules = answer.chain().is_some_and(|state| state.uses > jumps.before(name));
+    for ((name, chain), reply) in wanted.iter().zip(replies) {
+        let has_rules = reply.chain().is_some_and(|state| state.uses > jumps.before(name));
         let mut change = Change::new();
         if !has_rules || known.get(name) != Some(chain) {
             change = chain.write(&mut sets);

@@ -5,7 +5,7 @@ use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL;
-use crate::wire::{Nft, Question, Step};
+use crate::wire::{Nft, Request, Step};
 use system::programs;
 
 /// Returns the chain with the ports of an attachment.
@@ -80,8 +80,8 @@ fn jump_handles(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<u64>, KernelError> 
 pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
     let chain = chain_name(tag);
     nft.transact(|nft| {
-        let view = nft.ask(&[Question::Chain(INET, &chain)])?;
-        if !view.answers[0].exists() {
+        let view = nft.ask(&[Request::Chain(INET, &chain)])?;
+        if !view.replies[0].exists() {
             return Ok((None, Vec::new()));
         }
         let handles = jump_handles(nft, tag)?.into_iter();

@@ -10,7 +10,7 @@ use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{self, Seen};
 use crate::redirection::HostPort;
-use crate::wire::{Answer, Element, Nft, Question, Step};
+use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// How many ranges and holders the first send requests. Most attachments have few ranges, and most ports one holder.
 const RANGES: usize = 4;
@@ -43,19 +43,19 @@ impl Registry {
         let mut slots: Vec<Element> = (0..RANGES).map(range).collect();
         slots.extend(ports.iter().flat_map(|port| (0..HOLDERS).map(|index| slot(*port, index))));
         let conditional = conditions::chain_name(tag);
-        let mut questions = vec![Question::Chain(INET, &conditional)];
-        questions.extend(slots.iter().map(Question::Element));
-        let mut seen = ruleset::look_up(nft, required, &questions)?;
+        let mut requests = vec![Request::Chain(INET, &conditional)];
+        requests.extend(slots.iter().map(Request::Element));
+        let mut seen = ruleset::look_up(nft, required, &requests)?;
 
-        let mut answers = std::mem::take(&mut seen.answers).into_iter();
-        let has_conditions = answers.next().is_some_and(|answer| answer.exists());
-        let mut answers = answers.map(Answer::element);
-        let ranges = read_slots(nft, answers.by_ref().take(RANGES).collect(), &range)?;
+        let mut replies = std::mem::take(&mut seen.replies).into_iter();
+        let has_conditions = replies.next().is_some_and(|reply| reply.exists());
+        let mut replies = replies.map(Reply::element);
+        let ranges = read_slots(nft, replies.by_ref().take(RANGES).collect(), &range)?;
         let ranges = ranges.iter().map_while(PortRange::read).collect();
 
         let mut entries = Entries::new();
         for &port in ports {
-            let holders = read_slots(nft, answers.by_ref().take(HOLDERS).collect(), &|index| slot(port, index))?;
+            let holders = read_slots(nft, replies.by_ref().take(HOLDERS).collect(), &|index| slot(port, index))?;
             entries.insert(port, holders.iter().filter_map(|element| Entry::read(port, element)).collect());
         }
         Ok(Self { seen, ranges, has_conditions, entries })
@@ -92,8 +92,8 @@ pub(super) fn ask<'a>(
     nft: &mut Nft,
     elements: impl Iterator<Item = &'a Element>,
 ) -> Result<Vec<Option<Element>>, KernelError> {
-    let questions: Vec<Question<'_>> = elements.map(Question::Element).collect();
-    Ok(nft.ask(&questions)?.answers.into_iter().map(Answer::element).collect())
+    let requests: Vec<Request<'_>> = elements.map(Request::Element).collect();
+    Ok(nft.ask(&requests)?.replies.into_iter().map(Reply::element).collect())
 }
 
 /// Returns the name of the set and the key, which together identify an element.

@@ -24,7 +24,7 @@ use crate::nftables::features::{
 use crate::nftables::port_maps;
 use crate::nftables::required::{BASES, KINDS, Required};
 use crate::nftables::vxlan::Overlay;
-use crate::wire::{Answer, DataType, Element, Key, ListedChain, Nft, Question, Set, Step, Table, Value};
+use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
 /// The prefix of the version chains' names. Layout 1 has no version chain.
 const VERSIONS: &str = "layout-";
@@ -88,18 +88,18 @@ static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
 static LAYOUT_1_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
 /// The requests that show whether cnm's tables exist, and whether they have the current layout.
-pub(crate) const QUESTIONS: [Question<'static>; 4] =
-    [Question::Table(INET), Question::Chain(INET, VERSION), Question::Table(BRIDGE), Question::Chain(BRIDGE, VERSION)];
+pub(crate) const REQUESTS: [Request<'static>; 4] =
+    [Request::Table(INET), Request::Chain(INET, VERSION), Request::Table(BRIDGE), Request::Chain(BRIDGE, VERSION)];
 
-/// Returns the tables whose layout is outdated, given the kernel's replies to [`QUESTIONS`].
-pub(crate) fn outdated_tables(answers: &[Answer]) -> impl Iterator<Item = Table> {
-    let tables = TABLES.into_iter().zip(answers.chunks(2));
-    tables.filter(|(_, answers)| matches!(answers, [Answer::Table { .. }, Answer::Absent])).map(|(table, _)| table)
+/// Returns the tables whose layout is outdated, given the kernel's replies to [`REQUESTS`].
+pub(crate) fn outdated_tables(replies: &[Reply]) -> impl Iterator<Item = Table> {
+    let tables = TABLES.into_iter().zip(replies.chunks(2));
+    tables.filter(|(_, replies)| matches!(replies, [Reply::Table { .. }, Reply::Absent])).map(|(table, _)| table)
 }
 
 /// Whether the rules of a network are from an outdated layout, and no ADD or REPAIR has completed them since.
 pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
-    if outdated_tables(&nft.ask(&QUESTIONS)?.answers).next().is_some() {
+    if outdated_tables(&nft.ask(&REQUESTS)?.replies).next().is_some() {
         return Ok(true);
     }
 
@@ -113,16 +113,16 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
 /// settings. The table's comment shows its creator, because the kernel never changes that comment.
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
-    let Ok((_, view)) = Nft::open(&[Question::Table(INET)]) else { return false };
-    let is_old = matches!(&view.answers[0], Answer::Table { comment, .. } if comment.ends_with("made by cnm"));
+    let Ok((_, view)) = Nft::open(&[Request::Table(INET)]) else { return false };
+    let is_old = matches!(&view.replies[0], Reply::Table { comment, .. } if comment.ends_with("made by cnm"));
     is_old && !Path::new(UPGRADE_STAMP).exists()
 }
 
 /// Upgrades all of cnm's tables, even if they have the current version. A plugin of 0.1.0-alpha or 0.1.0-beta that was
 /// still running may have created old chains after the last upgrade.
 pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
-    let exist = nft.ask(&TABLES.map(Question::Table))?.answers;
-    let tables = TABLES.into_iter().zip(exist).filter(|(_, answer)| answer.exists());
+    let exist = nft.ask(&TABLES.map(Request::Table))?.replies;
+    let tables = TABLES.into_iter().zip(exist).filter(|(_, reply)| reply.exists());
     tables.into_iter().try_for_each(|(table, _)| upgrade(nft, table))
 }
 

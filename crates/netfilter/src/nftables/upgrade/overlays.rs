@@ -9,7 +9,7 @@ use crate::nftables::definition::{INET, set};
 use crate::nftables::required::Required;
 use crate::nftables::ruleset::{delete_elements, is_of, look_up};
 use crate::nftables::vxlan::{self, Overlay, Senders};
-use crate::wire::{Answer, DataType, Element, Key, Nft, Question, Set, Step};
+use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
 const CHAIN: &str = "vxlan";
 
@@ -48,11 +48,11 @@ pub(crate) enum Caller {
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
-        let seen = look_up(nft, &required, &[Question::Chain(INET, CHAIN)])?;
+        let seen = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
         let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
-        let exists = seen.answers.iter().any(Answer::exists) || !overlays.is_empty();
+        let exists = seen.replies.iter().any(Reply::exists) || !overlays.is_empty();
         if !exists || (needs_agent && caller != Caller::OverlayAgent) {
             return Ok((None, Vec::new()));
         }

@@ -68,16 +68,16 @@ fn as_root_a_change_succeeds_although_other_programs_keep_changing_something() {
 }
 
 #[test]
-fn as_root_an_error_names_the_question_that_was_refused() {
+fn as_root_an_error_names_the_request_that_was_refused() {
     static SET: Set =
         Set { table: TABLE, name: "s", key: &[DataType::Ifname], value: Value::None, intervals: false, anonymous: 0 };
     with_table(|nft| {
         nft.commit(&[Step::AddSet(&SET)]).unwrap();
         let [unknown, too_short] =
             [Key::default().ifname("eth0"), Key::default().bytes(&[1])].map(|key| Element::new(&SET, key));
-        let questions = [Question::Chain(TABLE, "missing"), Question::Element(&unknown)];
-        assert_eq!(nft.ask(&questions).unwrap().answers, [Answer::Absent, Answer::Absent]);
-        let error = nft.ask(&[questions[0], questions[1], Question::Element(&too_short)]).unwrap_err();
+        let requests = [Request::Chain(TABLE, "missing"), Request::Element(&unknown)];
+        assert_eq!(nft.ask(&requests).unwrap().replies, [Reply::Absent, Reply::Absent]);
+        let error = nft.ask(&[requests[0], requests[1], Request::Element(&too_short)]).unwrap_err();
         assert_eq!((error.what, error.errno), (format!("look for element {too_short} in {SET}"), EINVAL));
     });
 }

@@ -10,7 +10,7 @@ use crate::wire::set::{Element, ElementPart};
 
 /// A request for a single object of nf_tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Question<'a> {
+pub(crate) enum Request<'a> {
     Table(Table),
     /// A chain, by name.
     Chain(Table, &'a str),
@@ -18,9 +18,9 @@ pub(crate) enum Question<'a> {
     Element(&'a Element),
 }
 
-/// The kernel's answer to a [`Question`].
+/// The kernel's reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     /// The object does not exist.
     Absent,
     /// The table exists. Its handle changes if it is deleted and created again.
@@ -32,7 +32,7 @@ pub(crate) enum Answer {
     Element(Element),
 }
 
-impl Answer {
+impl Reply {
     pub(crate) fn exists(&self) -> bool {
         *self != Self::Absent
     }
@@ -55,11 +55,11 @@ impl Answer {
 pub(crate) struct View {
     /// The generation of nf_tables just before the first reply.
     pub(crate) generation: u32,
-    /// One answer for each question, in order.
-    pub(crate) answers: Vec<Answer>,
+    /// One reply for each request, in order.
+    pub(crate) replies: Vec<Reply>,
 }
 
-impl Question<'_> {
+impl Request<'_> {
     pub(super) fn write(&self, batch: &mut Batch) {
         match self {
             Self::Table(table) => begin(batch, MessageType::GetTable, flags::ACK, *table),
@@ -74,14 +74,14 @@ impl Question<'_> {
         }
     }
 
-    pub(super) fn read(&self, message: &Message<'_>) -> Answer {
+    pub(super) fn read(&self, message: &Message<'_>) -> Reply {
         match self {
             Self::Table(_) => {
-                Answer::Table { handle: read::table_handle(message), comment: read::table_comment(message) }
+                Reply::Table { handle: read::table_handle(message), comment: read::table_comment(message) }
             }
-            Self::Chain(..) => Answer::Chain(read::chain_state(message)),
+            Self::Chain(..) => Reply::Chain(read::chain_state(message)),
             Self::Element(element) => {
-                read::elements(element.set, message).into_iter().next().map_or(Answer::Absent, Answer::Element)
+                read::elements(element.set, message).into_iter().next().map_or(Reply::Absent, Reply::Element)
             }
         }
     }
