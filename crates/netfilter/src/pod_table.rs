@@ -10,8 +10,8 @@ use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, set};
 use crate::wire::{
-    DataType, Element, Expression, FIRST, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule, Selector, Set,
-    Step, Table, TableFamily, Verdict, octets,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule,
+    Selector, Set, Step, Table, TableFamily, Verdict, octets,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
@@ -170,10 +170,11 @@ impl PodRules {
     /// saved ruleset can be recognised by their comments.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
-        let to_pods = self.pod_cidrs.iter().filter_map(|own| {
-            let family = Family::of(own.addr());
-            let gateway = first_address(*own)?;
-            let foreign = Rule::default().family(family).address(Selector::saddr(family), *own, Operator::NotEqual);
+        let to_pods = self.pod_cidrs.iter().filter_map(|pod_cidr| {
+            let family = Family::of(pod_cidr.addr());
+            let gateway = first_address(*pod_cidr)?;
+            let foreign =
+                Rule::default().family(family).address(Selector::saddr(family), *pod_cidr, Operator::NotEqual);
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
@@ -208,19 +209,23 @@ impl PodRules {
         let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
         let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
         rules.push(unchanged(marked, "kube-proxy masquerades it, and removes its mark"));
-        rules.extend(self.pod_cidrs.iter().map(|own| unchanged(Rule::default().daddr(*own), "to a pod of this node")));
+        rules.extend(
+            self.pod_cidrs.iter().map(|pod_cidr| unchanged(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
+        );
         rules.push(to_pods(Rule::default().oifname(self.tunnel), &format!("through {}", self.tunnel)));
         rules.extend(self.direct_masks.iter().map(|mask| {
             let family = Family::of(mask.addr());
-            let load = Expression::Load(Selector::daddr(family), FIRST);
+            let load = Expression::Load(Selector::daddr(family), FIRST_REGISTER);
             let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct(*mask))];
             to_pods(Rule::default().family(family).then(lookup), "by a direct route")
         }));
         let exempt = |subnet: &IpNet| unchanged(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
         // Without random source ports, simultaneous connections of two pods can get the same port, and lose a packet.
-        let masquerade = |own: &IpNet| Rule::default().saddr(*own).then([Expression::MasqueradeRandomly]);
-        rules.extend(self.pod_cidrs.iter().map(|own| masquerade(own).comment("others see the node's address")));
+        let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
+        rules.extend(
+            self.pod_cidrs.iter().map(|pod_cidr| masquerade(pod_cidr).comment("others see the node's address")),
+        );
         rules
     }
 }

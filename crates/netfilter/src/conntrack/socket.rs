@@ -52,7 +52,7 @@ const BY_PROTOCOL: u32 = 1 << 3;
 const BY_PORT: u32 = 1 << 5;
 
 /// The number of deletions in one send. The kernel's replies must fit into the socket's buffer.
-const AT_ONCE: usize = 64;
+const DELETIONS_PER_SEND: usize = 64;
 
 /// One tracked connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,20 +119,20 @@ impl Conntrack {
             });
         };
 
-        let each = |found: &mut Vec<Flow>, message: Message<'_>| found.extend(read(&message).filter(wanted));
+        let each = |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(read(&message).filter(wanted));
         match self.socket.dump(fill, each) {
             // The kernel cannot list connections (no CONFIG_NF_CT_NETLINK).
             Err(refusal) if refusal.errno == EINVAL => Ok(Vec::new()),
-            found => found.map_err(|refusal| refused(format!("list the tracked {protocol} connections"), refusal)),
+            flows => flows.map_err(|refusal| refused(format!("list the tracked {protocol} connections"), refusal)),
         }
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.
     pub(crate) fn delete(&mut self, flows: &[Flow]) -> Result<(), KernelError> {
         let io = |error: &io::Error| KernelError::io("delete connections", error);
-        for some in flows.chunks(AT_ONCE) {
+        for chunk in flows.chunks(DELETIONS_PER_SEND) {
             let mut batch = self.socket.batch();
-            for flow in some {
+            for flow in chunk {
                 batch.message(DELETE, flags::ACK, &header(Family::of(flow.to)));
                 batch.attribute(NESTED | ORIGINAL, &flow.tuple);
                 batch.attribute(ID, &flow.id);
@@ -143,7 +143,7 @@ impl Conntrack {
 
             let trace = Trace::start();
             let replies = self.socket.exchange(&batch, |_| {}).map_err(|error| io(&error))?;
-            trace.print([format!("delete {} tracked connections", some.len())]);
+            trace.print([format!("delete {} tracked connections", chunk.len())]);
             for reply in replies {
                 if let Err(refusal) = reply
                     && refusal.errno != ENOENT

@@ -97,7 +97,7 @@ impl DnsRedirection {
         if self.method == Some(method) && self.has_rules(&chains)? {
             let known = self.nft.elements(&[&V4, &V6])?;
             let is_in = |element: &&Element, all: &[Element]| {
-                all.iter().any(|other| element.is_at(other) && element.data == other.data)
+                all.iter().any(|other| element.has_same_key(other) && element.data == other.data)
             };
             steps.extend(known.iter().filter(|element| !is_in(element, &wanted)).cloned().map(Step::DeleteElement));
             steps.extend(wanted.iter().filter(|element| !is_in(element, &known)).cloned().map(Step::AddElement));

@@ -37,7 +37,7 @@ pub struct HostFirewall {
     /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
     pub(crate) has_met_loaded_rules: bool,
     /// Whether `install` has added an owner to a shared chain.
-    pub(crate) has_new_users: bool,
+    pub(crate) has_new_owners: bool,
     /// Whether `install` has found a recorded `acceptPublishedPorts` that differs from the configuration.
     pub(crate) has_changed_setting: bool,
     pub(crate) is_own_address: IsOwnAddress,
@@ -69,7 +69,7 @@ impl HostFirewall {
             planned_members: Vec::new(),
             has_differences: false,
             has_met_loaded_rules: false,
-            has_new_users: false,
+            has_new_owners: false,
             has_changed_setting: false,
             is_own_address,
             has_firewalld: None,
@@ -184,7 +184,7 @@ impl HostFirewall {
         self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        let is_new = installed.has_new_chains || installed.had_loaded_users;
+        let is_new = installed.has_new_chains || installed.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
         if !accepts.is_empty() {
@@ -210,8 +210,8 @@ impl HostFirewall {
 
     /// Remembers whether `ruleset::install` has met new chain owners, or owners from a saved ruleset.
     pub(crate) const fn note(&mut self, installed: Installed) {
-        self.has_new_users |= installed.has_new_users;
-        self.has_met_loaded_rules |= installed.had_loaded_users;
+        self.has_new_owners |= installed.has_new_owners;
+        self.has_met_loaded_rules |= installed.had_loaded_owners;
     }
 
     /// Corrects the accept rules in other programs' tables if `compare` has found differences. A normal ADD corrects

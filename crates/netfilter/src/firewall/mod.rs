@@ -1,9 +1,9 @@
 //! [`HostFirewall`] selects the backends for each intent.
 
-mod hand_over;
 pub(crate) mod host;
 mod ingress;
 mod publishing;
+mod revert_to_reference;
 mod stale;
 mod uninstall;
 
@@ -61,7 +61,7 @@ impl Firewall for HostFirewall {
         // Looking for contradicting chains lists all chain owners, so an ordinary ADD skips it.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
-            || self.has_new_users
+            || self.has_new_owners
             || self.has_met_loaded_rules
             || self.has_differences
             || self.has_changed_setting;
@@ -144,7 +144,7 @@ impl Firewall for HostFirewall {
         self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        ruleset::delete_users(nft, &is_own, &backends::delete_accepts(network))?;
+        ruleset::delete_owners(nft, &is_own, &backends::delete_accepts(network))?;
         vxlan_senders::delete(nft, network)
     }
 
@@ -179,11 +179,11 @@ impl Firewall for HostFirewall {
     }
 
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
-        self.list_users()
+        self.list_rule_owners()
     }
 
-    fn remove_rule_owners(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
-        self.delete_users(users)
+    fn remove_rule_owners(&mut self, owners: &[RuleOwnerId]) -> Result<(), KernelError> {
+        self.delete_owners(owners)
     }
 }
 

@@ -14,29 +14,30 @@ use crate::foreign::other_tables::{self, ForwardChain};
 use crate::foreign::records::{existing_accepts, parse_comment};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
 use crate::iptables::{cni_forward, host_ports, masquerade};
-use crate::nftables::definition::USERS;
+use crate::nftables::definition::CHAIN_OWNERS;
 use crate::nftables::features::forward_filter::OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
-use crate::nftables::{ENDPOINT_SETS, ingress, ports, ruleset, users};
+use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
 use crate::wire::Nft;
 
 const NAT: &str = "nat";
 
 impl HostFirewall {
     /// Lists the networks, endpoints, containers and subnets that have rules. Implements [`Firewall::rule_owners`].
-    pub(super) fn list_users(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
-        let mut users = Vec::new();
+    pub(super) fn list_rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
+        let mut rule_owners = Vec::new();
         let mut comments = Vec::new();
         for program in find_programs(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
-                users.extend([host_ports::list_users(tables)?, masquerade::list_users(tables)?].concat());
+                rule_owners
+                    .extend([host_ports::list_rule_owners(tables)?, masquerade::list_rule_owners(tables)?].concat());
                 Ok(())
             })?;
         }
         for program in find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
-                users.extend(
+                rule_owners.extend(
                     owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
@@ -45,19 +46,19 @@ impl HostFirewall {
         }
 
         if let Some(nft) = self.nft()? {
-            users.extend([ports::list_users(nft)?, users::list(nft)?].concat());
-            users.extend(list_unrecorded_subnets(nft, comments)?);
+            rule_owners.extend([ports::list_rule_owners(nft)?, owners::list(nft)?].concat());
+            rule_owners.extend(list_unrecorded_subnets(nft, comments)?);
         }
-        Ok(users)
+        Ok(rule_owners)
     }
 
     /// Deletes all rules of the given owners. Implements [`Firewall::remove_rule_owners`].
-    pub(super) fn delete_users(&mut self, users: &[RuleOwnerId]) -> Result<(), KernelError> {
+    pub(super) fn delete_owners(&mut self, rule_owners: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut errors = Errors::default();
         let mut redirections = Vec::new();
-        for user in users {
-            match user {
+        for rule_owner in rule_owners {
+            match rule_owner {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
                 RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
                 RuleOwnerId::Container(owner) => {
@@ -81,18 +82,22 @@ impl HostFirewall {
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
-        let stale = users::find_contradicting(&nft.shared_elements(&USERS)?, owner, intents);
-        let chains = stale.iter().filter_map(|user| user.target());
+        let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, owner, intents);
+        let chains = stale.iter().filter_map(|rule_owner| rule_owner.target());
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
     /// Deletes the chains that stem from an earlier configuration of the network. Returns whether any existed.
     pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
-        let all = nft.elements(&[&USERS])?;
-        let stale = users::find_contradicting(&all, owner, intents);
+        let all = nft.elements(&[&CHAIN_OWNERS])?;
+        let stale = owners::find_contradicting(&all, owner, intents);
         if !stale.is_empty() {
-            ruleset::delete_user_elements(nft, &|user| stale.contains(user), &delete_accepts(&owner.network))?;
+            ruleset::delete_owner_elements(
+                nft,
+                &|rule_owner| stale.contains(rule_owner),
+                &delete_accepts(&owner.network),
+            )?;
         }
 
         for forwarding in forwardings(intents) {
@@ -104,7 +109,7 @@ impl HostFirewall {
         // Rules from `iptables-restore` cannot be recognised as loaded, and may open ports that must stay closed. So
         // assume that rules were loaded whenever `acceptPublishedPorts` is false.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
-        self.has_met_loaded_rules |= all.iter().any(users::is_loaded) || closes_ports;
+        self.has_met_loaded_rules |= all.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
     }
 
@@ -117,7 +122,7 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         conntrack::delete_redirected(&ports::delete(nft, tag)?)?;
         ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&OWNERS]].concat(), &is_own)?;
-        ruleset::delete_users(nft, &is_own, &delete_accepts(network))
+        ruleset::delete_owners(nft, &is_own, &delete_accepts(network))
     }
 }
 

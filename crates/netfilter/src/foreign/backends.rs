@@ -185,7 +185,7 @@ impl HostFirewall {
         };
         let has_elements = replies.remove(0).exists();
         let programs = iptables::find(self.nft()?, &replies, &known)?;
-        self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|one| *one == tag)
+        self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|candidate| *candidate == tag)
     }
 
     /// Deletes, from every backend, the forwarding rules of `network`'s endpoints that are not in `valid`.
@@ -225,7 +225,7 @@ impl HostFirewall {
             if let Some(nft) = self.nft()?
                 && has_elements
             {
-                errors.add(ruleset::delete_users(nft, select, &delete_accepts(network)));
+                errors.add(ruleset::delete_owners(nft, select, &delete_accepts(network)));
             }
         }
 

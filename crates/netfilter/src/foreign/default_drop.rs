@@ -71,18 +71,18 @@ impl HostFirewall {
     pub fn untouched_chains(&mut self, device: &str, subnet: IpNet) -> Result<Vec<UntouchedChain>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let names = names_in_rules(device, subnet);
-        let mut found = Vec::new();
-        for (chain, default) in refusing_chains(nft, subnet)? {
+        let mut chains = Vec::new();
+        for (chain, default) in default_drop_chains_for(nft, subnet)? {
             if chain.is_untouched(nft, Family::of(subnet.addr()))?
                 && !nft.rules_contain(chain.table, Some(&chain.name), &names)?
             {
                 let table = format!("{} {}", chain.table.family, chain.table.name);
                 let may_accept = nft.list_rules(chain.table, Some(&chain.name), |rule| Some(may_accept_new(rule)))?;
                 let refuses_all = may_accept.iter().take(default.start).all(|may_accept| !may_accept);
-                found.push(UntouchedChain { table, chain: chain.name, refuses_all });
+                chains.push(UntouchedChain { table, chain: chain.name, refuses_all });
             }
         }
-        Ok(found)
+        Ok(chains)
     }
 }
 
@@ -106,7 +106,7 @@ fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError>
 
 fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
     let names = names_in_rules(device, subnet);
-    for (chain, _) in refusing_chains(nft, subnet)? {
+    for (chain, _) in default_drop_chains_for(nft, subnet)? {
         if !chain.is_untouched(nft, Family::of(subnet.addr()))? && !nft.contains(chain.table, &names)? {
             return Ok(Some(format!("chain {} of {}", chain.name, chain.table)));
         }
@@ -115,15 +115,15 @@ fn find_in_nftables(nft: &mut Nft, device: &str, subnet: IpNet) -> Result<Option
 }
 
 /// Returns the chains that refuse the packets of a subnet unless a rule accepts them, each with its default.
-fn refusing_chains(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, ChainDefault)>, KernelError> {
-    let mut found = Vec::new();
+fn default_drop_chains_for(nft: &mut Nft, subnet: IpNet) -> Result<Vec<(ForwardChain, ChainDefault)>, KernelError> {
+    let mut chains = Vec::new();
     for chain in ForwardChain::list(nft)?.into_iter().filter(|chain| chain.sees(Family::of(subnet.addr()))) {
         let (_, default) = chain.read(nft, Family::of(subnet.addr()))?;
         if default.refuses {
-            found.push((chain, default));
+            chains.push((chain, default));
         }
     }
-    Ok(found)
+    Ok(chains)
 }
 
 /// Returns the byte sequences that stand for an interface and a subnet in a netlink dump of rules and sets.

@@ -35,7 +35,7 @@ pub(crate) struct ForwardAccept {
     pub(crate) setting_chains: Vec<(String, bool)>,
     /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
     /// the reference plugin.
-    pub(crate) is_first: bool,
+    pub(crate) precedes_host_rules: bool,
     /// Comment of the rules.
     pub(crate) comment: String,
     /// Name of the iptables chain that accepts packets from the subnet, and responses.
@@ -61,7 +61,7 @@ impl ForwardAccept {
             inbound,
             accepts_published: None,
             setting_chains: Vec::new(),
-            is_first: true,
+            precedes_host_rules: true,
             comment,
             chain,
         }

@@ -24,7 +24,7 @@ const USES: usize = 3;
 /// Groups accept rules by address family, and omits a family without rules.
 fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
     let of_family = |family| (family, accepts.iter().filter(|accept| accept.family() == family).collect::<Vec<_>>());
-    Family::BOTH.map(of_family).into_iter().filter(|(_, some)| !some.is_empty())
+    Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
 
 /// Returns the two rules of a subnet's chain, and the jump from `CNI-FORWARD` to that chain.
@@ -41,8 +41,8 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
 
 /// Returns the requests whose replies [`compare`] needs.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
-    let requests = by_family(accepts).flat_map(|(family, some)| {
-        let chains = std::iter::once(FORWARD).chain(some.into_iter().map(|accept| accept.chain.as_str()));
+    let requests = by_family(accepts).flat_map(|(family, family_accepts)| {
+        let chains = std::iter::once(FORWARD).chain(family_accepts.into_iter().map(|accept| accept.chain.as_str()));
         chains.map(move |chain| Request::Chain(nft_table(family, FILTER), chain))
     });
     let ufw = Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
@@ -61,9 +61,10 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
 
     let mut states = replies.map(Reply::chain);
     let mut differences = Vec::new();
-    for (family, some) in by_family(&accepts) {
+    for (family, family_accepts) in by_family(&accepts) {
         let state = states.next().flatten();
-        let uses = states.by_ref().take(some.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
+        let uses =
+            states.by_ref().take(family_accepts.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
         if state.is_none() && programs::check(family).is_err() {
             continue;
         }
@@ -71,8 +72,8 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
         let tables = &mut Tables::Netlink { nft, family };
         let mut forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
         forward.has_ufw = Some(has_ufw);
-        let found = find_differences(tables, &forward, &some, uses)?.into_iter();
-        differences.extend(found.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
+        let family_differences = find_differences(tables, &forward, &family_accepts, uses)?.into_iter();
+        differences.extend(family_differences.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }
     Ok(differences)
 }
@@ -81,14 +82,16 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
 /// `FORWARD` may drop packets.
 pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for (family, some) in by_family(&with_settings(nft, accepts)?) {
+    for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
-                let uses =
-                    some.iter().map(|accept| tables.count_uses(FILTER, &accept.chain)).collect::<Result<_, _>>()?;
+                let uses = family_accepts
+                    .iter()
+                    .map(|accept| tables.count_uses(FILTER, &accept.chain))
+                    .collect::<Result<_, _>>()?;
                 let forward = Forward::read(tables, family)?;
-                let found = find_differences(tables, &forward, &some, uses)?.into_iter();
-                differences.extend(found.map(|difference| format!("legacy iptables: {difference}")));
+                let family_differences = find_differences(tables, &forward, &family_accepts, uses)?.into_iter();
+                differences.extend(family_differences.map(|difference| format!("legacy iptables: {difference}")));
             }
             Ok(())
         })?;
@@ -110,10 +113,10 @@ fn find_differences(
         }
         return Ok(differences);
     }
-    if accepts.iter().any(|accept| accept.is_first) && forward.position(CNI_FORWARD).is_none() {
+    if accepts.iter().any(|accept| accept.precedes_host_rules) && forward.position(CNI_FORWARD).is_none() {
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
-    for (accept, uses) in accepts.iter().zip(uses).filter(|(accept, _)| accept.is_first) {
+    for (accept, uses) in accepts.iter().zip(uses).filter(|(accept, _)| accept.precedes_host_rules) {
         let problem = match uses {
             0 => "is missing",
             1..USES => "has lost rules",
@@ -139,14 +142,14 @@ pub(crate) fn create(
         return Ok(Vec::new());
     }
     let accepts = with_settings(nft, accepts)?;
-    plan(nft, &accepts, &|tables, some| create_missing(tables, some, admin))
+    plan(nft, &accepts, &|tables, family_accepts| create_missing(tables, family_accepts, admin))
 }
 
 /// Calls `changes` for each family, and translates its result to the steps of an nf_tables transaction.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for (family, some) in by_family(accepts) {
-        let changes = changes(&mut Tables::Netlink { nft, family }, &some)?;
+    for (family, family_accepts) in by_family(accepts) {
+        let changes = changes(&mut Tables::Netlink { nft, family }, &family_accepts)?;
         steps.extend(nf_tables_variant::steps(nft, family, &changes)?);
     }
     Ok(steps)
@@ -171,16 +174,16 @@ pub(crate) fn create_in_legacy(
     admin: &str,
     state: SubnetState,
 ) -> Result<(), KernelError> {
-    by_family(accepts).try_for_each(|(family, some)| {
+    by_family(accepts).try_for_each(|(family, family_accepts)| {
         let program = Program { variant: Variant::Legacy, family };
         let always = state == SubnetState::New && Program::default(family) == program;
         if !always && !has_legacy_table(family, FILTER) {
             return Ok(());
         }
-        let some = with_settings(nft, &Vec::from_iter(some.into_iter().cloned()))?;
+        let family_accepts = with_settings(nft, &Vec::from_iter(family_accepts.into_iter().cloned()))?;
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
             let is_needed = always || tables.may_drop(FILTER, FORWARD);
-            if is_needed { create_missing(tables, &Vec::from_iter(&some), admin) } else { Ok(Vec::new()) }
+            if is_needed { create_missing(tables, &Vec::from_iter(&family_accepts), admin) } else { Ok(Vec::new()) }
         })
     })
 }
@@ -193,7 +196,7 @@ fn create_missing(
     if is_forbidden(accepts[0].family())? {
         return delete_chains(tables, accepts);
     }
-    let needs_cni_forward = accepts.iter().any(|accept| accept.is_first);
+    let needs_cni_forward = accepts.iter().any(|accept| accept.precedes_host_rules);
     correct(tables, accepts, if needs_cni_forward { entry_rules(admin).into() } else { Vec::new() })
 }
 
@@ -204,7 +207,7 @@ pub(crate) fn correct(
     mut entry: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
     let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, accepts)?.changes;
-    entry.extend(accepts.iter().filter(|accept| accept.is_first).flat_map(|accept| rules(accept)));
+    entry.extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| rules(accept)));
     let missing = tables.missing(entry)?;
     changes.extend(tables.create(missing)?);
     for accept in accepts {
@@ -226,9 +229,9 @@ pub(crate) fn list_comments(tables: &mut Tables<'_>) -> Result<Vec<String>, Kern
 
 /// Deletes the rules from the legacy variant, and returns the steps that delete them from the nf_tables variant.
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    for (family, some) in by_family(accepts) {
+    for (family, family_accepts) in by_family(accepts) {
         let mut iptables = Iptables::new(Program { variant: Variant::Legacy, family }, None);
-        iptables.change(&[FILTER], &mut |tables| delete_chains(tables, &some))?;
+        iptables.change(&[FILTER], &mut |tables| delete_chains(tables, &family_accepts))?;
     }
     plan(nft, accepts, &delete_chains)
 }

@@ -1,7 +1,7 @@
 //! The iptables rules that accept new connections to subnets. The reference plugin has no such rules.
 //!
-//! These rules exist only if the [default](crate::foreign::chain_default) of `FORWARD` drops packets, and come right before that
-//! default:
+//! These rules exist only if the [default](crate::foreign::chain_default) of `FORWARD` drops packets, and come right
+//! before that default:
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
@@ -83,7 +83,7 @@ impl Forward {
             return Ok(correction);
         }
 
-        let mut new = Vec::new();
+        let mut new_rules = Vec::new();
         let mut needs_jump = false;
         for accept in accepts {
             let chain = accept.inbound_chain();
@@ -112,10 +112,14 @@ impl Forward {
             if !has_rules {
                 correction.changes.extend(existing.into_iter().map(|listed| Change::Delete(FILTER, listed)));
                 let append = |rule| RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule };
-                new.extend(rules.into_iter().map(append));
+                new_rules.extend(rules.into_iter().map(append));
             }
             if !has_jump {
-                new.push(RequiredRule::last(FILTER, INBOUND, &format!("{} -j {chain}", comment(&accept.comment))));
+                new_rules.push(RequiredRule::last(
+                    FILTER,
+                    INBOUND,
+                    &format!("{} -j {chain}", comment(&accept.comment)),
+                ));
             }
         }
 
@@ -126,15 +130,15 @@ impl Forward {
             None => needs_jump.then_some("missing"),
         };
         let Some(problem) = problem else {
-            correction.changes.extend(tables.create(new)?);
+            correction.changes.extend(tables.create(new_rules)?);
             return Ok(correction);
         };
 
         correction.differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} is {problem}"));
         if self.default.refuses {
-            new.push(self.jump_to_inbound());
+            new_rules.push(self.jump_to_inbound());
         }
-        correction.changes.extend(tables.create(new)?);
+        correction.changes.extend(tables.create(new_rules)?);
         let old_jumps = self.rules.iter().filter(|listed| listed.rule.jump() == Some(INBOUND));
         correction.changes.extend(old_jumps.map(|jump| Change::Delete(FILTER, jump.clone())));
         Ok(correction)
@@ -217,7 +221,7 @@ fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
         InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),
         InboundConnections::All => accept_rule(accept, None),
     };
-    if accept.is_first {
+    if accept.precedes_host_rules {
         return vec![inbound];
     }
     let source = Some(Condition { not: false, value: accept.subnet });
@@ -238,9 +242,9 @@ pub(crate) fn delete(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Res
     }
 
     let is_deleted = |listed: &ListedRule| chains.iter().any(|chain| listed.rule.jump() == Some(chain));
-    let (mut jumps, others): (Vec<_>, Vec<_>) =
+    let (mut jumps, remaining_jumps): (Vec<_>, Vec<_>) =
         tables.rules(FILTER, INBOUND, &|_| true)?.into_iter().partition(is_deleted);
-    if others.is_empty() && tables.has_chain(FILTER, INBOUND)? {
+    if remaining_jumps.is_empty() && tables.has_chain(FILTER, INBOUND)? {
         jumps.extend(tables.jumps(FILTER, &[FORWARD], INBOUND)?);
         chains.push(INBOUND.to_owned());
     }

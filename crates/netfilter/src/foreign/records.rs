@@ -59,7 +59,7 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     Some(ForwardAccept {
         setting_chains,
         accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND),
-        is_first: chain.arguments != [LAST],
+        precedes_host_rules: chain.arguments != [LAST],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
     })
 }

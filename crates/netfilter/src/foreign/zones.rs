@@ -249,9 +249,9 @@ pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
     }
 
     // Another network may have the same subnet, on another bridge or by another backend.
-    let mut others = existing_accepts(nft)?;
-    others.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
-    let staying = members(&others);
+    let mut remaining_accepts = existing_accepts(nft)?;
+    remaining_accepts.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
+    let staying = members(&remaining_accepts);
 
     let mut steps = Vec::new();
     for member in leaving.iter().filter(|member| !staying.contains(member)) {

@@ -65,7 +65,8 @@ impl Change {
     /// cnm's rules in `raw` drop packets that must not be redirected.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
-        let lines = |table| changes.iter().filter(move |one| one.table() == table).map(Self::text).collect::<String>();
+        let lines =
+            |table| changes.iter().filter(move |change| change.table() == table).map(Self::text).collect::<String>();
         tables.into_iter().rev().map(|table| format!("*{table}\n{}COMMIT\n", lines(table))).collect()
     }
 }

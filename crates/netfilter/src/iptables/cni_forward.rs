@@ -63,12 +63,12 @@ enum OutdatedRules {
 
 /// The IPv4 or the IPv6 part of an attachment's forwarding intent.
 #[derive(Debug, Clone, Copy)]
-struct Attachment<'a> {
+struct FamilyForwarding<'a> {
     forwarding: &'a Forwarding,
     family: Family,
 }
 
-impl Attachment<'_> {
+impl FamilyForwarding<'_> {
     fn addresses(&self) -> impl Iterator<Item = IpNet> {
         let addresses = self.forwarding.addresses.iter().map(IpNet::addr);
         addresses.filter(|address| Family::of(*address) == self.family).map(IpNet::from)
@@ -165,8 +165,9 @@ impl Attachment<'_> {
     /// Whether the attachment has a complete set of rules from the reference plugin. An attachment with a rule in
     /// [`OWNERS`] was created by cnm instead.
     fn is_by_reference(&self, tables: &mut Tables<'_>) -> Result<bool, KernelError> {
-        let is_ours = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
-        Ok(tables.rules(FILTER, OWNERS, &is_ours)?.is_empty() && tables.missing(self.reference_rules())?.is_empty())
+        let is_of_attachment = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
+        Ok(tables.rules(FILTER, OWNERS, &is_of_attachment)?.is_empty()
+            && tables.missing(self.reference_rules())?.is_empty())
     }
 }
 
@@ -178,7 +179,7 @@ fn source(rule: &Rule) -> Option<IpNet> {
 /// attachments.
 fn delete(
     tables: &mut Tables<'_>,
-    known: &[Attachment<'_>],
+    known: &[FamilyForwarding<'_>],
     to_remove: &dyn Fn(&OwnerTag) -> bool,
 ) -> Result<Vec<Change>, KernelError> {
     let is_removed = |rule: &Rule| rule.comment().and_then(OwnerTag::read).is_some_and(|tag| to_remove(&tag));
@@ -188,7 +189,7 @@ fn delete(
     // The address may belong to another attachment by now.
     let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
     let addresses = removed.iter().filter_map(|record| source(&record.rule));
-    let addresses = addresses.chain(known.iter().flat_map(Attachment::addresses));
+    let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
     let accepts: HashSet<Rule> = addresses
         .iter()
@@ -197,14 +198,14 @@ fn delete(
         })
         .collect();
 
-    let (mut to_delete, others): (Vec<_>, Vec<_>) = tables
+    let (mut to_delete, remaining_rules): (Vec<_>, Vec<_>) = tables
         .rules(FILTER, CNI_FORWARD, &|rule| rule.target == Some(Target::Accept))?
         .into_iter()
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
 
     // The reference plugin's attachments are not in OWNERS, so their bridge is unknown. Keep all ingress policies while
     // such an attachment exists.
-    let has_unknown = others.iter().any(|listed| {
+    let has_unknown = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
     });
@@ -227,7 +228,7 @@ fn delete(
 /// owner, and to no `kept` owner.
 fn unused_policies(
     tables: &mut Tables<'_>,
-    known: &[Attachment<'_>],
+    known: &[FamilyForwarding<'_>],
     removed: &[ListedRule],
     kept: &[ListedRule],
 ) -> Result<Vec<ListedRule>, KernelError> {
@@ -236,7 +237,7 @@ fn unused_policies(
     };
     let mut unused = bridges(removed);
     let needed = bridges(kept);
-    unused.extend(known.iter().filter_map(Attachment::bridge).map(str::to_owned));
+    unused.extend(known.iter().filter_map(FamilyForwarding::bridge).map(str::to_owned));
     let is_unused = |rule: &Rule| {
         let bridge = rule.in_interface.as_ref().or(rule.out_interface.as_ref());
         bridge.is_some_and(|bridge| unused.contains(&bridge.value) && !needed.contains(&bridge.value))
@@ -247,8 +248,8 @@ fn unused_policies(
 }
 
 /// Splits a forwarding intent by address family, and omits a family without addresses.
-fn families(forwarding: &Forwarding) -> impl Iterator<Item = Attachment<'_>> {
-    let families = Family::BOTH.into_iter().map(|family| Attachment { forwarding, family });
+fn families(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
+    let families = Family::BOTH.into_iter().map(|family| FamilyForwarding { forwarding, family });
     families.filter(|attachment| attachment.addresses().next().is_some())
 }
 
@@ -309,7 +310,8 @@ pub(crate) fn find(
     let Some(nft) = nft else { return Ok(with_rules(in_nft, FILTER)) };
     for family in Family::BOTH {
         let at = family as usize;
-        let is_known = known.iter().any(|forwarding| Attachment { forwarding, family }.addresses().next().is_some());
+        let is_known =
+            known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
         if !in_nft[at] && exists(2 + at) && is_known {
             let rules = nft.rules(nft_table(family, FILTER), CNI_FORWARD)?;
             in_nft[at] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
@@ -327,7 +329,8 @@ pub(crate) fn remove(
     to_remove: &dyn Fn(&OwnerTag) -> bool,
 ) -> Result<(), KernelError> {
     change_all(nft, programs, FILTER, |program, tables| {
-        let known: Vec<_> = known.iter().map(|forwarding| Attachment { forwarding, family: program.family }).collect();
+        let known: Vec<_> =
+            known.iter().map(|forwarding| FamilyForwarding { forwarding, family: program.family }).collect();
         delete(tables, &known, to_remove)
     })
 }

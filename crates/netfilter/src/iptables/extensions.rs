@@ -134,7 +134,7 @@ impl Match {
                 _ => return None,
             })
         };
-        let is_same = |one: &Self| one.to_kernel(protocol).is_some_and(|own| own.is(name, revision, data));
+        let is_same = |one: &Self| one.to_kernel(protocol).is_some_and(|extension| extension.is(name, revision, data));
         let parsed = parse().filter(|one| matches!(one, Self::Comment(_)) || is_same(one));
         parsed.unwrap_or_else(|| Self::Other(String::from_utf8_lossy(name).into_owned()))
     }
@@ -188,7 +188,8 @@ impl Target {
                 _ => return None,
             })
         };
-        let parsed = parse().filter(|one| one.to_kernel(family).is_some_and(|own| own.is(name, revision, data)));
+        let parsed =
+            parse().filter(|one| one.to_kernel(family).is_some_and(|extension| extension.is(name, revision, data)));
         parsed.unwrap_or_else(|| Self::Other(String::from_utf8_lossy(name).into_owned()))
     }
 }
@@ -208,17 +209,20 @@ mod tests {
         for text in RULES {
             let Rule { matches, protocol, .. } = Rule::parse(text);
             for one in matches {
-                let own = one.to_kernel(protocol).unwrap();
-                assert_eq!(parse_match(&own, &own.data, protocol), one, "{text}");
+                let extension = one.to_kernel(protocol).unwrap();
+                assert_eq!(parse_match(&extension, &extension.data, protocol), one, "{text}");
                 if !matches!(one, Match::Comment(_)) {
-                    let mut other = own.data.clone();
+                    let mut other = extension.data.clone();
                     other[1] ^= 0x10;
-                    assert_ne!(parse_match(&own, &other, protocol), one, "{text}");
-                    let unknown = Match::Other(own.name.into());
-                    assert_eq!(parse_match(&own, &[], protocol), unknown, "{text}");
-                    let too_short = &own.data[..own.data.len() - 8];
-                    assert_eq!(parse_match(&own, too_short, protocol), unknown, "{text}");
-                    assert_eq!(parse_match(&Extension { revision: 9, ..own.clone() }, &own.data, protocol), unknown);
+                    assert_ne!(parse_match(&extension, &other, protocol), one, "{text}");
+                    let unknown = Match::Other(extension.name.into());
+                    assert_eq!(parse_match(&extension, &[], protocol), unknown, "{text}");
+                    let too_short = &extension.data[..extension.data.len() - 8];
+                    assert_eq!(parse_match(&extension, too_short, protocol), unknown, "{text}");
+                    assert_eq!(
+                        parse_match(&Extension { revision: 9, ..extension.clone() }, &extension.data, protocol),
+                        unknown
+                    );
                 }
             }
         }
@@ -231,15 +235,16 @@ mod tests {
         for text in RULES {
             let family = if text.contains("::") { Family::V6 } else { Family::V4 };
             let target = Rule::parse(text).target;
-            let Some((own, target)) = target.and_then(|target| Some((target.to_kernel(family)?, target))) else {
+            let Some((extension, target)) = target.and_then(|target| Some((target.to_kernel(family)?, target))) else {
                 continue;
             };
-            let parse = |data: &[u8]| Target::from_kernel(own.name.as_bytes(), own.revision.into(), data, family);
-            assert_eq!(parse(&own.data), target, "{text}");
-            let mut other = own.data.clone();
+            let parse =
+                |data: &[u8]| Target::from_kernel(extension.name.as_bytes(), extension.revision.into(), data, family);
+            assert_eq!(parse(&extension.data), target, "{text}");
+            let mut other = extension.data.clone();
             other[0] ^= 0x80;
             assert_ne!(parse(&other), target, "{text}");
-            assert_eq!(parse(&[]), Target::Other(own.name.into()), "{text}");
+            assert_eq!(parse(&[]), Target::Other(extension.name.into()), "{text}");
         }
     }
 }

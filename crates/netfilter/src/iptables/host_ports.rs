@@ -102,7 +102,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the rules of the container's chain.
-    fn own_rules(&self) -> Vec<RequiredRule> {
+    fn container_rules(&self) -> Vec<RequiredRule> {
         let Publication { target, masquerade, mark, .. } = self.publication;
         let set_mark = match mark {
             SetMark::Bit(_) => HOSTPORT_SETMARK,
@@ -158,8 +158,8 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         for protocol in PROTOCOLS {
             let ports = self.publication.ports.iter().filter(|port| port.protocol == protocol);
-            for some in ports.map(|port| port.port.to_string()).collect::<Vec<_>>().chunks(MULTIPORT) {
-                let packets = format!("-p {protocol} {comment} -m multiport --dports {}", some.join(","));
+            for chunk in ports.map(|port| port.port.to_string()).collect::<Vec<_>>().chunks(MULTIPORT) {
+                let packets = format!("-p {protocol} {comment} -m multiport --dports {}", chunk.join(","));
                 let mut jump = RequiredRule::last(NAT, HOSTPORT_DNAT, &format!("{packets} -j {}", self.chain));
                 if !conditions.is_empty() {
                     jump.rule.matches.push(Match::Other(conditions.join(" ")));
@@ -181,15 +181,15 @@ impl<'a> Planner<'a> {
             return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
         }
 
-        let others = self.other_networks(tables)?;
+        let other_networks = self.other_networks(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
         // If containers compete for a port, the first jump wins. So keep the existing jumps in their place.
-        if others.is_taken && tables.missing(self.jumps())?.is_empty() {
-            let rules = [tables.missing(self.shared_rules())?, self.own_rules()].concat();
+        if other_networks.is_taken && tables.missing(self.jumps())?.is_empty() {
+            let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
             changes.push(Change::Flush(NAT, self.chain.clone()));
             changes.extend(tables.create(rules)?);
-            return Ok((changes, others.redirections));
+            return Ok((changes, other_networks.redirections));
         }
 
         if tables.has_chain(NAT, &self.chain)? {
@@ -199,23 +199,25 @@ impl<'a> Planner<'a> {
         }
 
         let mut rules = tables.missing(self.shared_rules())?;
-        rules.extend(self.own_rules());
+        rules.extend(self.container_rules());
         // Outside clients take the first jump, which should lead to a network with a default route.
-        let first =
-            has_default_route && !others.is_taken && !others.redirections.is_empty() && !others.have_default_route;
+        let first = has_default_route
+            && !other_networks.is_taken
+            && !other_networks.redirections.is_empty()
+            && !other_networks.have_default_route;
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
-            let from_device = others.from_devices.into_iter();
+            let from_device = other_networks.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
             rules.extend(from_device.map(again));
         }
 
-        let is_one_of_several = !others.redirections.is_empty() || !has_default_route;
+        let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
-            && !others.is_taken
+            && !other_networks.is_taken
         {
             let in_interface = Some(Condition { not: false, value: device.clone() });
             let from_device = |jump: RequiredRule| RequiredRule {
@@ -227,7 +229,7 @@ impl<'a> Planner<'a> {
         }
 
         changes.extend(tables.create(rules)?);
-        Ok((changes, others.redirections))
+        Ok((changes, other_networks.redirections))
     }
 
     /// Finds the rules that publish the same ports on the container's other networks. Fails if another container has
@@ -256,18 +258,18 @@ impl<'a> Planner<'a> {
         }
 
         let same_container = format!("id: {:?}", self.owner.container);
-        let mut others = OtherNetworks::default();
+        let mut other_networks = OtherNetworks::default();
         for (chain, (holder, unconditional)) in chains {
             let rules = tables.rules(NAT, chain, &|_| true)?;
             let has_default_route = rules.iter().all(|listed| listed.rule.comment() != Some(NO_DEFAULT_ROUTE));
-            let before = others.redirections.len();
+            let before = other_networks.redirections.len();
             for one in rules.iter().filter_map(|listed| redirection(&listed.rule)) {
                 let mut same_port = wanted.get(&one.host_port()).into_iter().flatten();
                 let Some(port) = same_port.find(|port| is_same_address(&one, port)) else { continue };
                 if holder.ends_with(&same_container) {
-                    others.redirections.push(one);
+                    other_networks.redirections.push(one);
                 } else if self.publication.may_wait {
-                    others.is_taken = true;
+                    other_networks.is_taken = true;
                 } else if unconditional && self.publication.conditions.is_empty() {
                     let message = format!(
                         "port {}/{} is published by another container ({holder}); choose another hostPort or hostIP, \
@@ -277,18 +279,18 @@ impl<'a> Planner<'a> {
                     return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));
                 }
             }
-            if others.redirections.len() > before {
-                others.have_default_route |= has_default_route;
+            if other_networks.redirections.len() > before {
+                other_networks.have_default_route |= has_default_route;
                 let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], chain)?.into_iter();
-                others.from_devices.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
+                other_networks.from_devices.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
             }
         }
-        Ok(others)
+        Ok(other_networks)
     }
 
     /// Returns the required rules that do not exist.
     fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
-        let mut missing = tables.missing([self.shared_rules(), self.own_rules(), self.jumps()].concat())?;
+        let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
         // The reference plugin does not create the rule for loopback addresses.
         missing.retain(|one| one.rule.target != Some(Target::Return));
         if !self.publication.conditions.is_empty() {
@@ -347,8 +349,8 @@ fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>
     let mut changes = Vec::new();
     for (chain, from) in [(chain_of(owner), HOSTPORT_DNAT), (old_chain_of(owner), OLD_SNAT)] {
         if tables.has_chain(NAT, &chain)? {
-            let own = tables.rules(NAT, &chain, &|_| true)?;
-            deleted.extend(own.iter().filter_map(|listed| redirection(&listed.rule)));
+            let rules = tables.rules(NAT, &chain, &|_| true)?;
+            deleted.extend(rules.iter().filter_map(|listed| redirection(&listed.rule)));
             let jumps = tables.jumps(NAT, &[from], &chain)?.into_iter();
             changes.extend(jumps.map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::DeleteChain(NAT, chain));
@@ -376,13 +378,13 @@ pub(crate) fn install(
     publication: &Publication,
 ) -> Result<Vec<Redirection>, KernelError> {
     let planner = Planner::new(owner, publication);
-    let mut others = Vec::new();
+    let mut other_networks = Vec::new();
     Iptables::default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
-        let (changes, found) = planner.install(tables)?;
-        others = found;
+        let (changes, redirections) = planner.install(tables)?;
+        other_networks = redirections;
         Ok(changes)
     })?;
-    Ok(others)
+    Ok(other_networks)
 }
 
 /// Returns a message for each missing rule of the published ports.
@@ -409,21 +411,21 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
 }
 
 /// Returns the containers that have published ports.
-pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
+pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
         (rule.jump() == Some(&chain_of(&owner))).then_some(owner)
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|_| true)?;
-    let mut users = Vec::new();
+    let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &chain_of(&owner), &|_| true)?;
         // The reference plugin does not create the rule for loopback addresses.
         let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
-        users.extend(target.map(|one| RuleOwner::of_container(owner, one.target.0, is_marked)));
+        owners.extend(target.map(|one| RuleOwner::of_container(owner, one.target.0, is_marked)));
     }
-    Ok(users)
+    Ok(owners)
 }
 
 /// Deletes an attachment's published ports, and appends their redirections to `deleted`, possibly with duplicates.

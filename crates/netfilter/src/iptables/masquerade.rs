@@ -40,7 +40,7 @@ fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec
     let accept = |subnet: &IpNet| RequiredRule::first(NAT, &chain, &format!("-d {subnet} {comment} -j ACCEPT"));
     let mut rules: Vec<RequiredRule> = subnets.iter().rev().map(accept).collect();
 
-    let multicast = if addresses.iter().any(|one| one.addr().is_ipv6()) { "ff00::/8" } else { "224.0.0.0/4" };
+    let multicast = if addresses.iter().any(|address| address.addr().is_ipv6()) { "ff00::/8" } else { "224.0.0.0/4" };
     let target = outbound.map_or_else(|| "MASQUERADE".to_owned(), |address| format!("SNAT --to-source {address}"));
     rules.push(RequiredRule::last(NAT, &chain, &format!("! -d {multicast} {comment} -j {target}")));
     rules.extend(addresses.iter().map(|address| {
@@ -62,14 +62,14 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         source == Some(address.addr().into()) || source == Some(address.trunc())
     };
 
-    let (mut to_delete, others): (Vec<_>, Vec<_>) = tables
+    let (mut to_delete, remaining_jumps): (Vec<_>, Vec<_>) = tables
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
-    let is_last = others.iter().all(|jump| jump.chain != POSTROUTING);
+    let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
         // Also delete the jumps from other programs' chains, which would prevent the deletion of the chain.
-        to_delete.extend(others);
+        to_delete.extend(remaining_jumps);
     }
 
     let mut changes: Vec<Change> = to_delete.into_iter().map(|jump| Change::Delete(NAT, jump)).collect();
@@ -106,20 +106,20 @@ fn of_family(addresses: &[IpNet], family: Family) -> Vec<IpNet> {
 /// Returns the required rules for each address family in use.
 fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (Family, Vec<RequiredRule>)> {
     let families = Family::BOTH.map(|family| (family, of_family(&masqueraded.addresses, family))).into_iter();
-    families.filter(|(_, some)| !some.is_empty()).map(|(family, some)| {
+    families.filter(|(_, addresses)| !addresses.is_empty()).map(|(family, addresses)| {
         let outbound = masqueraded.outbound.iter().copied().find(|address| Family::of(*address) == family);
-        (family, required(owner, &some, outbound))
+        (family, required(owner, &addresses, outbound))
     })
 }
 
 /// Returns the containers that are masqueraded.
-pub(crate) fn list_users(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
-    let user = |rule: &Rule| {
+pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
+    let rule_owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?)?;
         let address = rule.source.as_ref()?.value.addr();
         (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address, false))
     };
-    Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| user(&jump.rule)).collect())
+    Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| rule_owner(&jump.rule)).collect())
 }
 
 /// Creates the missing rules that masquerade an attachment's addresses.

@@ -12,8 +12,8 @@ use crate::iptables::extensions::Extension;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::wire::attributes::*;
 use crate::wire::{
-    self, ESTABLISHED_RELATED, Expression, FIRST, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator, Request,
-    Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
+    self, ESTABLISHED_RELATED, Expression, FIRST_REGISTER, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
+    Request, Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
 };
 
 /// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
@@ -187,7 +187,7 @@ impl<'a> Parser<'a> {
 
     fn load(&mut self, register: Option<&[u8]>, selector: Option<Selector>) -> Option<()> {
         (self.loaded, self.mask) = (selector, None);
-        (selector.is_some() && register.map(be32) == Some(FIRST)).then_some(())
+        (selector.is_some() && register.map(be32) == Some(FIRST_REGISTER)).then_some(())
     }
 
     /// Reads the mask of a `bitwise` expression. Returns `None` if the expression also flips bits.
@@ -342,7 +342,7 @@ mod tests {
             let chain = "FORWARD".to_owned();
             let protocol = Selector::Payload { base: NETWORK_HEADER, offset: 9, length: 1 };
             let port = wire::Rule::default().is(protocol, [6]).is(Selector::DPORT, 80u16.to_be_bytes());
-            let second_register = wire::Rule::default().then([Expression::Load(Selector::MARK, FIRST + 1)]);
+            let second_register = wire::Rule::default().then([Expression::Load(Selector::MARK, FIRST_REGISTER + 1)]);
             let mut nft = Nft::open(&[]).unwrap().0;
             nft.commit(&[
                 Step::AddTable(table, ""),

@@ -121,7 +121,9 @@ impl<'a> Tables<'a> {
     /// Whether a base chain has the policy drop.
     pub(crate) fn has_policy_drop(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
-            Self::Netlink { nft, family } => Ok(chain_state(nft, *family, table, name)?.is_some_and(|one| one.drops)),
+            Self::Netlink { nft, family } => {
+                Ok(chain_state(nft, *family, table, name)?.is_some_and(|state| state.drops))
+            }
             Self::Saved { chains, .. } => Ok(chains.contains(&SavedChain { table, name, policy: "DROP" })),
         }
     }

@@ -3,7 +3,7 @@
 use model::KernelError;
 use model::errno::EEXIST;
 
-use crate::nftables::definition::{SharedChain, USERS};
+use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::required::KINDS;
 use crate::wire::{Element, Nft, Step};
 
@@ -24,15 +24,16 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
 }
 
 /// Returns the error for an element that jumps to a different shared chain than `wanted` does.
-pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, found: &Element) -> Result<KernelError, KernelError> {
+pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
-        return Ok(owner_conflict(wanted, found));
+        return Ok(owner_conflict(wanted, existing));
     };
-    let other = found.target().unwrap_or("something else");
-    let users = nft.elements(&[&USERS])?;
-    let users = users.iter().filter(|user| user.target() == Some(other));
-    let networks: Vec<&str> = users.filter_map(|user| Some(user.comment.split_once(", net: ")?.1)).collect();
+    let other = existing.target().unwrap_or("something else");
+    let owners = nft.elements(&[&CHAIN_OWNERS])?;
+    let owners = owners.iter().filter(|chain_owner| chain_owner.target() == Some(other));
+    let networks: Vec<&str> =
+        owners.filter_map(|chain_owner| Some(chain_owner.comment.split_once(", net: ")?.1)).collect();
     let networks = if networks.is_empty() { "no network".into() } else { networks.join(", ") };
     let what = kind.purpose.replace("{device}", &device);
     let message = kind.conflict.replace("{other}", other).replace("{networks}", &networks);
@@ -40,8 +41,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, found: &Element) -
 }
 
 /// Returns the error for an element that has the key of `wanted`, but belongs to another owner.
-pub(super) fn owner_conflict(wanted: &Element, found: &Element) -> KernelError {
-    let holder = if found.comment.is_empty() { "an unknown program" } else { &found.comment };
+pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
+    let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
         "it belongs to {holder}; requested by {}; disconnect the other container first (DEL or GC); if it no \
          longer exists, run `cnm prune NETWORK`",

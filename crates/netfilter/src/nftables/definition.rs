@@ -3,7 +3,8 @@
 //!
 //! - A [`Base`] has the sets of a feature and the chains that the kernel calls. They look packets up in the sets.
 //! - A [`SharedChain`] has the rules for one bridge or subnet, and elements by which packets find it. Each network that
-//!   uses the chain has an element in [`USERS`] that jumps to it. The kernel refuses to delete a chain with owners.
+//!   uses the chain has an element in [`CHAIN_OWNERS`] that jumps to it. The kernel refuses to delete a chain with
+//!   owners.
 //! - Other elements belong to one endpoint. Their comment begins with its [`OwnerTag`].
 //!
 //! Rules belong to networks wherever possible, so that most DELs delete nothing. After a deletion, closing the socket
@@ -56,7 +57,7 @@ pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) 
 
 /// Records which networks and endpoints own each shared chain. No rule uses this map. The key is a hash of the owner
 /// followed by a hash of the chain's name.
-pub(crate) static USERS: Set = map("chain_users", &[DataType::Mark; 4]);
+pub(crate) static CHAIN_OWNERS: Set = map("chain_users", &[DataType::Mark; 4]);
 
 /// The desired state of a chain.
 #[derive(Debug, Clone)]
@@ -218,22 +219,27 @@ impl SharedChain {
         Element { verdict, ..Element::new(set, Key::default().ifname(&self.device)) }
     }
 
-    /// Returns the element of [`USERS`] that makes a network an owner of the chain.
-    pub(crate) fn network_user(&self, network: &str) -> Element {
-        self.user(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
+    /// Returns the element of [`CHAIN_OWNERS`] that makes a network an owner of the chain.
+    pub(crate) fn network_owner_element(&self, network: &str) -> Element {
+        self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// Returns the element of [`USERS`] that makes one endpoint an owner of the chain. Third-party drivers need this,
-    /// because cnm does not learn when their network's last endpoint is deleted.
-    pub(crate) fn endpoint_user(&self, owner: &Owner) -> Element {
-        self.user(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
+    /// Returns the element of [`CHAIN_OWNERS`] that makes one endpoint an owner of the chain. Third-party drivers need
+    /// this, because cnm does not learn when their network's last endpoint is deleted.
+    pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
+        self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// Returns the element of [`USERS`] for the owner with this 8-byte hash.
-    pub(crate) fn user(&self, hash: Key, comment: String) -> Element {
+    /// Returns the element of [`CHAIN_OWNERS`] for the owner with this 8-byte hash.
+    pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());
-        Element { verdict: Some(Verdict::Goto(name)), comment, has_writer_mark: true, ..Element::new(&USERS, key) }
+        Element {
+            verdict: Some(Verdict::Goto(name)),
+            comment,
+            has_writer_mark: true,
+            ..Element::new(&CHAIN_OWNERS, key)
+        }
     }
 }
 

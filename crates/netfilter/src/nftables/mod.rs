@@ -10,13 +10,13 @@ pub(crate) mod definition;
 pub(crate) mod features;
 pub(crate) mod ingress;
 pub(crate) mod modules;
+pub(crate) mod owners;
 pub(crate) mod port_maps;
 pub(crate) mod ports;
 pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;
 pub(crate) mod upgrade;
-pub(crate) mod users;
 mod vxlan;
 pub(crate) mod vxlan_senders;
 

@@ -35,7 +35,7 @@ fn delete_rules(
 /// Commits deletions without checking the generation. That is safe, because the kernel never reuses a rule's handle. If
 /// the reference plugin deletes the same rules concurrently, the commit fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
-    steps.chunks(256).try_for_each(|some| nft.commit(some))
+    steps.chunks(256).try_for_each(|chunk| nft.commit(chunk))
 }
 
 /// Returns the steps that delete an attachment's masquerading.

@@ -133,7 +133,7 @@ impl Required {
     /// Removes the chains that record accept rules, and their owners.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
-            self.elements.retain(|user| user.target() != Some(&record.name()));
+            self.elements.retain(|chain_owner| chain_owner.target() != Some(&record.name()));
         }
     }
 
@@ -178,13 +178,13 @@ impl Required {
 
     /// Adds a chain that the owner's network uses.
     fn share(&mut self, owner: &Owner, chain: SharedChain) {
-        self.add_chain(chain.network_user(&owner.network), chain);
+        self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
 
-    fn add_chain(&mut self, user: Element, chain: SharedChain) {
+    fn add_chain(&mut self, chain_owner: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
-        if !self.elements.iter().any(|element| element.is_at(&user)) {
-            self.elements.push(user);
+        if !self.elements.iter().any(|element| element.has_same_key(&chain_owner)) {
+            self.elements.push(chain_owner);
             self.chains.push(chain);
         }
     }
@@ -220,8 +220,12 @@ impl Required {
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {
-            let user = if forwarding.shared { chain.network_user(&owner.network) } else { chain.endpoint_user(owner) };
-            self.add_chain(user, chain);
+            let chain_owner = if forwarding.shared {
+                chain.network_owner_element(&owner.network)
+            } else {
+                chain.endpoint_owner_element(owner)
+            };
+            self.add_chain(chain_owner, chain);
         }
         if !forwarding.shared {
             self.elements.push(records::owner_element(owner));

@@ -10,27 +10,27 @@ use model::{Intent, KernelError, Owner, OwnerTag};
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::{other_tables, records};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
-use crate::nftables::definition::{Base, Chain, INET, SharedChain, USERS};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, SharedChain};
 use crate::nftables::features::spoof_check::port_element;
+use crate::nftables::owners;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
-use crate::nftables::users;
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Table, View};
 
 /// Selects elements by the tag in their comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
 /// The state of the required objects in the kernel, at one generation.
-pub(super) struct Seen {
+pub(super) struct Snapshot {
     pub(super) generation: u32,
-    bases: Vec<(&'static Base, Vec<SeenChain>)>,
-    chains: Vec<SeenChain>,
+    bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
+    chains: Vec<ChainSnapshot>,
     /// Each required element, paired with the element that the kernel has for the same key.
     pub(super) elements: Vec<(Element, Option<Element>)>,
     /// The replies to the requests of the caller.
     pub(super) replies: Vec<Reply>,
 }
 
-struct SeenChain {
+struct ChainSnapshot {
     wanted: Chain,
     /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
     /// exist.
@@ -38,7 +38,7 @@ struct SeenChain {
 }
 
 /// Looks for the required objects, and sends the caller's `requests`, in one send.
-pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_>]) -> Result<Seen, KernelError> {
+pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_>]) -> Result<Snapshot, KernelError> {
     let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
     let mut elements: Vec<Element> = required.chains.iter().flat_map(SharedChain::elements).collect();
@@ -53,16 +53,16 @@ pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_
     let mut replies = replies.into_iter();
     let mut see = |wanted| {
         let state = replies.next().and_then(|reply| reply.chain());
-        SeenChain { wanted, uses: state.map(|state| state.uses) }
+        ChainSnapshot { wanted, uses: state.map(|state| state.uses) }
     };
     let bases = bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut see).collect())).collect();
     let chains = chains.into_iter().map(see).collect();
     let elements = elements.into_iter().map(|wanted| (wanted, replies.next().and_then(Reply::element))).collect();
-    Ok(Seen { generation, bases, chains, elements, replies: replies.collect() })
+    Ok(Snapshot { generation, bases, chains, elements, replies: replies.collect() })
 }
 
-impl Seen {
-    fn all_chains(&self) -> impl Iterator<Item = &SeenChain> {
+impl Snapshot {
+    fn all_chains(&self) -> impl Iterator<Item = &ChainSnapshot> {
         self.bases.iter().flat_map(|(_, chains)| chains).chain(&self.chains)
     }
 
@@ -88,8 +88,8 @@ impl Seen {
     ///
     /// To save time, ADD does not list the rules, but subtracts the known jumps from the chain's use count. Other
     /// networks' jumps inflate that count, so ADD may miss deleted rules. CHECK lists the rules.
-    fn complete(&self, nft: &mut Nft, chain: &SeenChain) -> Result<Vec<Step>, KernelError> {
-        let SeenChain { wanted, uses: Some(uses) } = chain else { return Ok(chain.wanted.create().collect()) };
+    fn complete(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
+        let ChainSnapshot { wanted, uses: Some(uses) } = chain else { return Ok(chain.wanted.create().collect()) };
         if *uses as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
             return Ok(Vec::new());
         }
@@ -110,7 +110,7 @@ impl Seen {
     /// Returns a message for each chain that is missing or has too few rules.
     pub(super) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
-        for SeenChain { wanted: Chain { table, name, rules, .. }, uses } in self.all_chains() {
+        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, uses } in self.all_chains() {
             if uses.is_none() {
                 differences.push(format!("chain {name} of {table} is missing"));
                 continue;
@@ -148,9 +148,9 @@ pub(crate) struct Installed {
     /// Whether a shared chain was missing.
     pub(crate) has_new_chains: bool,
     /// Whether the element for an owner of a shared chain was missing.
-    pub(crate) has_new_users: bool,
-    /// Whether the element for an owner came from a [saved ruleset](users::is_loaded).
-    pub(crate) had_loaded_users: bool,
+    pub(crate) has_new_owners: bool,
+    /// Whether the element for an owner came from a [saved ruleset](owners::is_loaded).
+    pub(crate) had_loaded_owners: bool,
 }
 
 /// Creates the required objects that are missing.
@@ -162,26 +162,26 @@ pub(crate) fn install(
 ) -> Result<Installed, KernelError> {
     let mut installed = Installed::default();
     nft.transact(|nft| {
-        let seen = look_up(nft, required, requests)?;
-        let new = required.chains.iter().zip(&seen.chains).filter(|(_, seen)| seen.uses.is_none());
+        let snapshot = look_up(nft, required, requests)?;
+        let new = required.chains.iter().zip(&snapshot.chains).filter(|(_, snapshot)| snapshot.uses.is_none());
         let mut new: Vec<SharedChain> = new.map(|(chain, _)| chain.clone()).collect();
         installed.has_new_chains |= !new.is_empty();
-        for (_, existing) in seen.elements.iter().filter(|(wanted, _)| wanted.set.name == USERS.name) {
-            installed.has_new_users |= existing.is_none();
-            installed.had_loaded_users |= existing.as_ref().is_some_and(users::is_loaded);
+        for (_, existing) in snapshot.elements.iter().filter(|(wanted, _)| wanted.set.name == CHAIN_OWNERS.name) {
+            installed.has_new_owners |= existing.is_none();
+            installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
         // A saved ruleset may contain other programs' chains without current accept rules, so check all subnets.
-        if installed.had_loaded_users {
+        if installed.had_loaded_owners {
             new.clone_from(&required.chains);
         }
 
-        let mut steps = seen.create_chains(nft)?;
-        for (wanted, existing) in seen.elements {
+        let mut steps = snapshot.create_chains(nft)?;
+        for (wanted, existing) in snapshot.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
         steps.extend(other_tables::correct(nft, &records::accepts(&new))?);
-        steps.extend(plan_more(nft, &seen.replies)?);
-        Ok((Some(seen.generation), steps))
+        steps.extend(plan_more(nft, &snapshot.replies)?);
+        Ok((Some(snapshot.generation), steps))
     })?;
     Ok(installed)
 }
@@ -213,7 +213,7 @@ fn plan_element(
         // COMPAT(0.1.0-beta): compare the comment, too. ADD must replace a comment that marks the network as outdated.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
-                && !users::is_loaded(&existing) =>
+                && !owners::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
@@ -231,10 +231,10 @@ fn is_same(one: &Element, other: &Element) -> bool {
 
 /// Returns a message for each required object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, required: &Required) -> Result<Vec<String>, KernelError> {
-    let seen = look_up(nft, required, &[])?;
-    let mut differences = seen.compare_chains(nft)?;
+    let snapshot = look_up(nft, required, &[])?;
+    let mut differences = snapshot.compare_chains(nft)?;
     differences
-        .extend(seen.elements.iter().filter_map(|(wanted, existing)| compare_element(wanted, existing.as_ref())));
+        .extend(snapshot.elements.iter().filter_map(|(wanted, existing)| compare_element(wanted, existing.as_ref())));
     differences.extend(other_tables::compare(nft, &required.accepts())?);
     Ok(differences)
 }
@@ -298,7 +298,7 @@ fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Res
             let generation = nft.generation()?;
             let chains = nft.chains(Some(INET))?;
             let names = chains.iter().filter(|chain| chain.hook.is_none()).map(|chain| chain.name.as_str());
-            let unused = unused_chains(names, &nft.shared_elements(&USERS)?);
+            let unused = unused_chains(names, &nft.shared_elements(&CHAIN_OWNERS)?);
             let steps = plan_deletion(nft, Vec::new(), unused, delete_accepts)?;
             is_complete = steps.is_empty();
             Ok((Some(generation), steps))
@@ -333,16 +333,16 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
 }
 
 /// Removes the selected owners from their shared chains, and deletes each chain that has no owner left.
-pub(crate) fn delete_users(
+pub(crate) fn delete_owners(
     nft: &mut Nft,
     select: Select<'_>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
-    delete_user_elements(nft, &|user| is_of(user, select), delete_accepts)
+    delete_owner_elements(nft, &|chain_owner| is_of(chain_owner, select), delete_accepts)
 }
 
-/// Like [`delete_users`], but `select` sees the whole element of [`USERS`], not only its tag.
-pub(crate) fn delete_user_elements(
+/// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only its tag.
+pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
     delete_accepts: DeleteAccepts<'_>,
@@ -351,8 +351,8 @@ pub(crate) fn delete_user_elements(
     while !is_complete {
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            let users = nft.elements(&[&USERS])?.into_iter();
-            let (mut leaving, mut staying): (Vec<_>, Vec<_>) = users.partition(select);
+            let owners = nft.elements(&[&CHAIN_OWNERS])?.into_iter();
+            let (mut leaving, mut staying): (Vec<_>, Vec<_>) = owners.partition(select);
             is_complete = leaving.len() <= MAX_STEPS;
             staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
 
@@ -365,29 +365,29 @@ pub(crate) fn delete_user_elements(
 
 /// Returns the shared chains among `names` that have no owner. The kernel's use count cannot show this: it includes the
 /// chain's rules, which the administrator may have changed.
-fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, users: &[Element]) -> Vec<SharedChain> {
-    let used: HashSet<&str> = users.iter().filter_map(Element::target).collect();
+fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
+    let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
 /// Returns the steps that delete owner elements, and unused chains with their elements and accept rules.
 fn plan_deletion(
     nft: &mut Nft,
-    users: Vec<Element>,
+    owners: Vec<Element>,
     mut chains: Vec<SharedChain>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
     chains.truncate(MAX_STEPS);
     let accepts = records::accepts(&chains);
-    let seen = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
+    let snapshot = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
 
-    let mut steps: Vec<Step> = users.into_iter().map(Step::DeleteElement).collect();
-    for (wanted, existing) in seen.elements {
+    let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
+    for (wanted, existing) in snapshot.elements {
         if existing.is_some_and(|one| is_same(&one, &wanted)) && !steps.contains(&Step::DeleteElement(wanted.clone())) {
             steps.push(Step::DeleteElement(wanted));
         }
     }
-    let existing_chains = seen.chains.into_iter().filter(|chain| chain.uses.is_some());
+    let existing_chains = snapshot.chains.into_iter().filter(|chain| chain.uses.is_some());
     steps.extend(existing_chains.map(|chain| Step::DeleteChain(INET, chain.wanted.name)));
 
     if !accepts.is_empty() {

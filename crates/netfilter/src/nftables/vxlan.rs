@@ -59,12 +59,12 @@ impl Senders {
         static ALL: Mutex<BTreeMap<Overlay, &'static Senders>> = Mutex::new(BTreeMap::new());
         let new = || {
             let Overlay { port, vni } = overlay;
-            let one = |name, key| set(format!("vxlan_{port}_{vni}_{name}").leak(), key);
+            let sender_set = |name, key| set(format!("vxlan_{port}_{vni}_{name}").leak(), key);
             &*Box::leak(Box::new(Self {
-                hosts4: one("hosts4", &[DataType::Ipv4]),
-                hosts6: one("hosts6", &[DataType::Ipv6]),
-                devices: one("devices", &[DataType::Ifname]),
-                underlays6: one("underlays6", &[DataType::Ifname]),
+                hosts4: sender_set("hosts4", &[DataType::Ipv4]),
+                hosts6: sender_set("hosts6", &[DataType::Ipv6]),
+                devices: sender_set("devices", &[DataType::Ifname]),
+                underlays6: sender_set("underlays6", &[DataType::Ifname]),
             }))
         };
         ALL.lock().unwrap_or_else(PoisonError::into_inner).entry(overlay).or_insert_with(new)
@@ -98,8 +98,8 @@ impl Overlay {
         ];
 
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
-        let others = Rule::default().daddr_local().verdict(Verdict::Drop);
-        rules.push(others.comment("others would send frames into the overlay"));
+        let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
+        rules.push(to_this_host.comment("others would send frames into the overlay"));
         for (family, set) in [(Family::V4, hosts4), (Family::V6, hosts6)] {
             let to_host = Rule::default().family(family).lookup(&[Selector::daddr(family)], set);
             rules.push(
@@ -149,9 +149,10 @@ impl Overlay {
     }
 
     /// Returns the error for a VNI and port that another network already uses.
-    pub(super) fn conflict(self, found: &Element) -> KernelError {
+    pub(super) fn conflict(self, existing: &Element) -> KernelError {
         let Self { port, vni } = self;
-        let message = format!("vni {vni} at this port belongs to {}; choose another vni on all hosts", found.comment);
+        let message =
+            format!("vni {vni} at this port belongs to {}; choose another vni on all hosts", existing.comment);
         KernelError::new(format!("accept VXLAN packets with vni {vni} at UDP port {port}"), EEXIST, message)
     }
 }

@@ -19,14 +19,14 @@ use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
 use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
 /// The set elements that an overlay requires.
-struct Wanted {
+struct RequiredOverlay {
     overlay: Overlay,
     /// The element in [`OVERLAYS`].
     registration: Element,
     senders: Vec<Element>,
 }
 
-impl Wanted {
+impl RequiredOverlay {
     fn new(network: &str, overlay: Overlay, from: &VxlanSenders) -> Self {
         let Senders { devices, underlays6, .. } = Senders::of(overlay);
         let interface = |set, name: &String| Element::new(set, Key::default().ifname(name));
@@ -70,18 +70,20 @@ impl Wanted {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
         let required = self.required();
-        let mut seen = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
-        let mut steps = seen.create_chains(nft)?;
-        let found = seen.elements.pop().and_then(|(_, found)| found);
+        let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
+        let mut steps = snapshot.create_chains(nft)?;
+        let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
         // The use count of a complete chain is the number of its rules, plus one jump.
-        let uses = seen.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.uses as usize);
+        let uses = snapshot.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
 
-        match &found {
-            None if upgrade::overlays::has(nft, network)? => return Ok((seen.generation, Vec::new())),
-            Some(found) if found.comment == registration.comment && is_whole => return Ok((seen.generation, steps)),
-            Some(found) if OwnerTag::read(&found.comment) != OwnerTag::read(&registration.comment) => {
-                return Err(overlay.conflict(found));
+        match &existing {
+            None if upgrade::overlays::has(nft, network)? => return Ok((snapshot.generation, Vec::new())),
+            Some(existing) if existing.comment == registration.comment && is_whole => {
+                return Ok((snapshot.generation, steps));
+            }
+            Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&registration.comment) => {
+                return Err(overlay.conflict(existing));
             }
             Some(_) | None => {}
         }
@@ -90,9 +92,9 @@ impl Wanted {
             steps.extend(overlay.create(nft)?);
         }
         steps.extend(replace_senders(&nft.elements(&Senders::of(*overlay).sets())?, senders));
-        steps.extend(found.map(Step::DeleteElement));
+        steps.extend(existing.map(Step::DeleteElement));
         steps.push(Step::AddElement(registration.clone()));
-        Ok((seen.generation, steps))
+        Ok((snapshot.generation, steps))
     }
 
     fn required(&self) -> Required {
@@ -108,13 +110,13 @@ fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
 pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelError> {
     let other = OwnerTag::short_hash(mark_of(ControlPlane::Evpn));
     let overlays = nft.elements(&[&OVERLAYS])?;
-    let others = overlays.iter().filter(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&other));
-    Ok(others.filter_map(Overlay::of).map(|overlay| overlay.vni).collect())
+    let evpn_overlays = overlays.iter().filter(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&other));
+    Ok(evpn_overlays.filter_map(Overlay::of).map(|overlay| overlay.vni).collect())
 }
 
 /// Creates the missing rules for the overlays in `intents`, and deletes the hosts that have left these overlays.
 pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<(), KernelError> {
-    for wanted in Wanted::of(network, intents) {
+    for wanted in RequiredOverlay::of(network, intents) {
         let mut is_complete = false;
         while !is_complete {
             nft.transact(|nft| {
@@ -160,8 +162,8 @@ pub(crate) fn set_hosts(
     while !is_complete {
         nft.transact(|nft| {
             let View { generation, replies } = nft.ask(&[Request::Element(&place)])?;
-            let found = replies.into_iter().find_map(Reply::element);
-            let registration = found.filter(|found| dynamic.contains(&found.comment));
+            let existing = replies.into_iter().find_map(Reply::element);
+            let registration = existing.filter(|existing| dynamic.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
@@ -183,7 +185,7 @@ pub(crate) fn set_hosts(
 /// Returns a message for each object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for wanted in Wanted::of(network, intents) {
+    for wanted in RequiredOverlay::of(network, intents) {
         let mut required = wanted.required();
         let is_dynamic =
             intents.iter().any(|intent| matches!(intent, Intent::Vxlan { from: VxlanSenders::Dynamic { .. }, .. }));

@@ -25,10 +25,10 @@ const SUBNETS: usize = 32;
 pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
-    for some in existing_accepts(nft)?.chunks(SUBNETS) {
-        errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, some)?))));
+    for chunk in existing_accepts(nft)?.chunks(SUBNETS) {
+        errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, chunk)?))));
         errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
-            upgrade_subnets(tables, program.family, some)
+            upgrade_subnets(tables, program.family, chunk)
         }));
     }
     errors.into_result()?;

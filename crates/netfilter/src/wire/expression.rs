@@ -8,12 +8,12 @@ use crate::wire::object::Verdict;
 use crate::wire::set::{Set, Value};
 
 /// `NFT_REG_1`, the first 16-byte register. Rules load their values into it.
-pub(crate) const FIRST: u32 = 1;
+pub(crate) const FIRST_REGISTER: u32 = 1;
 
 /// Returns the register that begins `offset` bytes after the start of the first register. The 16-byte registers have
 /// the numbers 1 to 4, and the 4-byte registers count from 8.
 pub(crate) const fn register(offset: usize) -> u32 {
-    (if offset.is_multiple_of(16) { FIRST as usize + offset / 16 } else { 8 + offset / 4 }) as u32
+    (if offset.is_multiple_of(16) { FIRST_REGISTER as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
 
 /// `NFT_PAYLOAD_LL_HEADER`: the Ethernet header.
@@ -215,17 +215,17 @@ impl Expression {
                 ]);
             }
             Self::Fib { result, flags } => {
-                numbers(&[(NFTA_FIB_DREG, FIRST), (NFTA_FIB_RESULT, *result), (NFTA_FIB_FLAGS, *flags)])
+                numbers(&[(NFTA_FIB_DREG, FIRST_REGISTER), (NFTA_FIB_RESULT, *result), (NFTA_FIB_FLAGS, *flags)])
             }
             Self::RouteMss => {
                 const TCPMSS: u32 = 3;
-                numbers(&[(NFTA_RT_DREG, FIRST), (NFTA_RT_KEY, TCPMSS)]);
+                numbers(&[(NFTA_RT_DREG, FIRST_REGISTER), (NFTA_RT_KEY, TCPMSS)]);
             }
             Self::LowerMss => {
                 const TCP_OPTION: u32 = 1;
                 const MAXSEG: u8 = 2;
                 numbers(&[
-                    (NFTA_EXTHDR_SREG, FIRST),
+                    (NFTA_EXTHDR_SREG, FIRST_REGISTER),
                     (NFTA_EXTHDR_OP, TCP_OPTION),
                     (NFTA_EXTHDR_OFFSET, 2),
                     (NFTA_EXTHDR_LEN, 2),
@@ -235,8 +235,8 @@ impl Expression {
             Self::ToNetworkOrder(size) => {
                 const HTON: u32 = 1;
                 numbers(&[
-                    (NFTA_BYTEORDER_SREG, FIRST),
-                    (NFTA_BYTEORDER_DREG, FIRST),
+                    (NFTA_BYTEORDER_SREG, FIRST_REGISTER),
+                    (NFTA_BYTEORDER_DREG, FIRST_REGISTER),
                     (NFTA_BYTEORDER_OP, HTON),
                     (NFTA_BYTEORDER_LEN, *size),
                     (NFTA_BYTEORDER_SIZE, *size),
@@ -247,8 +247,8 @@ impl Expression {
                 // container.
                 const SEED: u32 = 1;
                 numbers(&[
-                    (NFTA_HASH_SREG, FIRST),
-                    (NFTA_HASH_DREG, FIRST),
+                    (NFTA_HASH_SREG, FIRST_REGISTER),
+                    (NFTA_HASH_DREG, FIRST_REGISTER),
                     (NFTA_HASH_LEN, *length),
                     (NFTA_HASH_MODULUS, *modulus),
                     (NFTA_HASH_SEED, SEED),
@@ -259,7 +259,7 @@ impl Expression {
                 const IN_PSEUDO_HEADER: u32 = 1;
                 let Selector::Payload { base, offset, length } = *field else { return };
                 numbers(&[
-                    (NFTA_PAYLOAD_SREG, FIRST),
+                    (NFTA_PAYLOAD_SREG, FIRST_REGISTER),
                     (NFTA_PAYLOAD_BASE, base),
                     (NFTA_PAYLOAD_OFFSET, offset),
                     (NFTA_PAYLOAD_LEN, length),
@@ -274,23 +274,23 @@ impl Expression {
             }
             Self::SocketTransparent => {
                 const TRANSPARENT: u32 = 0;
-                numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST)]);
+                numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST_REGISTER)]);
             }
             Self::Mask(mask) => {
                 numbers(&[
-                    (NFTA_BITWISE_SREG, FIRST),
-                    (NFTA_BITWISE_DREG, FIRST),
+                    (NFTA_BITWISE_SREG, FIRST_REGISTER),
+                    (NFTA_BITWISE_DREG, FIRST_REGISTER),
                     (NFTA_BITWISE_LEN, mask.len() as u32),
                 ]);
                 data.nest(NFTA_BITWISE_MASK, |value| value.attribute(NFTA_DATA_VALUE, mask));
                 data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]));
             }
             Self::Compare { operator, bytes } => {
-                numbers(&[(NFTA_CMP_SREG, FIRST), (NFTA_CMP_OP, *operator as u32)]);
+                numbers(&[(NFTA_CMP_SREG, FIRST_REGISTER), (NFTA_CMP_OP, *operator as u32)]);
                 data.nest(NFTA_CMP_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
             Self::Lookup(set) => {
-                numbers(&[(NFTA_LOOKUP_SREG, FIRST)]);
+                numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
                 if set.anonymous != 0 {
                     data.be32(NFTA_LOOKUP_SET_ID, set.anonymous);
@@ -298,7 +298,7 @@ impl Expression {
                 match set.value {
                     Value::None | Value::Timeout(_) => {}
                     Value::Verdict => data.be32(NFTA_LOOKUP_DREG, NFT_REG_VERDICT),
-                    Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST),
+                    Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST_REGISTER),
                 }
             }
             Self::Map(set, register) => {
@@ -307,19 +307,19 @@ impl Expression {
             }
             Self::NotIn(set) => {
                 const INVERTED: u32 = 1;
-                numbers(&[(NFTA_LOOKUP_SREG, FIRST), (NFTA_LOOKUP_FLAGS, INVERTED)]);
+                numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER), (NFTA_LOOKUP_FLAGS, INVERTED)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
             }
             Self::Add(set) => {
                 const ADD: u32 = 0;
-                numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST), (NFTA_DYNSET_OP, ADD)]);
+                numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, ADD)]);
                 data.text(NFTA_DYNSET_SET_NAME, set.name);
             }
             Self::Immediate(bytes) => {
-                numbers(&[(NFTA_IMMEDIATE_DREG, FIRST)]);
+                numbers(&[(NFTA_IMMEDIATE_DREG, FIRST_REGISTER)]);
                 data.nest(NFTA_IMMEDIATE_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
-            Self::SetLabels => numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST)]),
+            Self::SetLabels => numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
             Self::Verdict(verdict) => {
                 numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);
                 verdict.write(data, NFTA_IMMEDIATE_DATA);
@@ -335,20 +335,20 @@ impl Expression {
                 numbers(&[
                     (NFTA_NAT_TYPE, SNAT),
                     (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                    (NFTA_NAT_REG_ADDR_MIN, FIRST),
+                    (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
                 ]);
             }
             Self::DnatAddress { family } => numbers(&[
                 (NFTA_NAT_TYPE, DNAT),
                 (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                (NFTA_NAT_REG_ADDR_MIN, FIRST),
+                (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
             ]),
             Self::Dnat { family } => {
                 let port = register(if family.is_v6() { 16 } else { 4 });
                 numbers(&[
                     (NFTA_NAT_TYPE, DNAT),
                     (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                    (NFTA_NAT_REG_ADDR_MIN, FIRST),
+                    (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
                     (NFTA_NAT_REG_PROTO_MIN, port),
                 ]);
             }

@@ -14,7 +14,7 @@ mod socket;
 mod step;
 
 pub(crate) use expression::{
-    Expression, FIRST, NETWORK_HEADER, Operator, Selector, TRANSPORT_HEADER, nfproto, register,
+    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, TRANSPORT_HEADER, nfproto, register,
 };
 pub(crate) use notification::{Event, Notification};
 pub(crate) use object::{Hook, HookPoint, Table, TableFamily, Verdict};

@@ -8,7 +8,7 @@ use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
-use crate::wire::expression::{Expression, FIRST, Operator, Selector, nfproto, register};
+use crate::wire::expression::{Expression, FIRST_REGISTER, Operator, Selector, nfproto, register};
 use crate::wire::object::{Verdict, comment_data};
 use crate::wire::set::{Key, Set, octets};
 
@@ -39,7 +39,7 @@ impl Rule {
 
     /// `<selector> <bytes>`, or `<selector> != <bytes>`.
     pub(crate) fn compare(self, selector: Selector, operator: Operator, bytes: Vec<u8>) -> Self {
-        self.then([Expression::Load(selector, FIRST), Expression::Compare { operator, bytes }])
+        self.then([Expression::Load(selector, FIRST_REGISTER), Expression::Compare { operator, bytes }])
     }
 
     /// `<selector> <bytes>`.
@@ -49,7 +49,7 @@ impl Rule {
 
     /// `<selector> & <mask> == <bytes>`, or `!=`.
     pub(crate) fn compare_masked(self, selector: Selector, mask: Vec<u8>, operator: Operator, bytes: Vec<u8>) -> Self {
-        let load = Expression::Load(selector, FIRST);
+        let load = Expression::Load(selector, FIRST_REGISTER);
         self.then([load, Expression::Mask(mask), Expression::Compare { operator, bytes }])
     }
 

@@ -141,9 +141,9 @@ fn value_length(parts: &[DataType]) -> u32 {
 
 fn show(parts: &[DataType], mut bytes: &[u8]) -> String {
     let show = |part: &DataType| {
-        let (own, rest) = bytes.split_at(part.length().min(bytes.len()));
+        let (field, rest) = bytes.split_at(part.length().min(bytes.len()));
         bytes = rest;
-        part.show(own)
+        part.show(field)
     };
     parts.iter().map(show).collect::<Vec<_>>().join(" . ")
 }
@@ -330,7 +330,7 @@ impl Element {
     }
 
     /// Whether two elements have the same key in the same set.
-    pub(crate) fn is_at(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_key(&self, other: &Self) -> bool {
         self.set.name == other.set.name && self.key == other.key
     }
 

@@ -17,8 +17,8 @@ fn forwarding(addresses: &[&str], ingress: Ingress) -> Forwarding {
     }
 }
 
-fn attachment(forwarding: &Forwarding) -> Attachment<'_> {
-    Attachment { forwarding, family: Family::V4 }
+fn attachment(forwarding: &Forwarding) -> FamilyForwarding<'_> {
+    FamilyForwarding { forwarding, family: Family::V4 }
 }
 
 fn create(tables: &mut Tables<'_>, owner: &Owner, forwarding: &Forwarding) {
@@ -26,7 +26,7 @@ fn create(tables: &mut Tables<'_>, owner: &Owner, forwarding: &Forwarding) {
     tables.apply(changes);
 }
 
-fn remove(tables: &mut Tables<'_>, owner: Option<&Owner>, known: &[Attachment<'_>]) {
+fn remove(tables: &mut Tables<'_>, owner: Option<&Owner>, known: &[FamilyForwarding<'_>]) {
     let changes = delete(tables, known, &|tag| owner.is_some_and(|owner| owner.tag() == *tag)).unwrap();
     tables.apply(changes);
 }

@@ -94,7 +94,9 @@ impl Rule {
 
     /// Returns the text of the first comment.
     pub(crate) fn comment(&self) -> Option<&str> {
-        self.matches.iter().find_map(|one| if let Match::Comment(text) = one { Some(text.as_str()) } else { None })
+        self.matches
+            .iter()
+            .find_map(|rule_match| if let Match::Comment(text) = rule_match { Some(text.as_str()) } else { None })
     }
 
     /// Classifies the rule, so that the default of its chain can be found.
@@ -105,7 +107,7 @@ impl Rule {
         }
         let mut conditions = Self { target: None, ..self.without_comments() };
         let is_unconditional = conditions == Self::default();
-        conditions.matches.retain(|one| !matches!(one, Match::Other(text) if name(text) == "limit"));
+        conditions.matches.retain(|rule_match| !matches!(rule_match, Match::Other(text) if name(text) == "limit"));
         let only_logs = conditions == Self::default();
 
         match &self.target {
@@ -122,7 +124,7 @@ impl Rule {
 
     /// Returns a copy of the rule without its comments.
     pub(crate) fn without_comments(&self) -> Self {
-        let matches = self.matches.iter().filter(|one| !matches!(one, Match::Comment(_)));
+        let matches = self.matches.iter().filter(|rule_match| !matches!(rule_match, Match::Comment(_)));
         Self { matches: matches.cloned().collect(), ..self.clone() }
     }
 }

@@ -196,8 +196,8 @@ impl Display for Rule {
         if let Some(name) = &protocol {
             write!(f, " -p {name}")?;
         }
-        for one in matches {
-            match one {
+        for rule_match in matches {
+            match rule_match {
                 Match::Comment(text) => write!(f, " -m comment --comment {}", quote(text))?,
                 Match::DestinationPort(port) => {
                     write!(f, " -m {} --dport {port}", protocol.as_deref().unwrap_or_default())?

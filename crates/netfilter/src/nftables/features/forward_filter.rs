@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use model::Family;
 
-use crate::nftables::definition::{Base, Chain, INET, USERS, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, set};
 use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Verdict};
 
 /// The name of the base chain.
@@ -16,8 +16,8 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that own chains in [`USERS`] individually. DEL of any other endpoint needs only one look-up in this
-/// set.
+/// The endpoints that own chains in [`CHAIN_OWNERS`] individually. DEL of any other endpoint needs only one look-up in
+/// this set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
@@ -29,7 +29,7 @@ static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[Dat
 /// The forward chain with only the jump to the administrator's chain. It works on every kernel that has nf_tables.
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &OWNERS, &ZONED],
+    sets: &[&CHAIN_OWNERS, &OWNERS, &ZONED],
     open_chains: &[ADMIN],
     chains: || vec![Chain::with_hook(CHAIN, Hook::FORWARD, vec![jump_to_admin()])],
 };
@@ -37,7 +37,7 @@ pub(crate) static MINIMAL_BASE: Base = Base {
 /// The complete forward filter. It includes and replaces [`MINIMAL_BASE`].
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
+    sets: &[&CHAIN_OWNERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
     open_chains: &[ADMIN],
     chains: || {
         let chain = |name: &str, rules| Chain { table: INET, name: name.into(), hook: None, rules };

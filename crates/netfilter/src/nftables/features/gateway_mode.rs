@@ -2,7 +2,9 @@
 
 use model::{Family, Inbound};
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, look_up_output, map};
+use crate::nftables::definition::{
+    Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, look_up_output, map,
+};
 use crate::nftables::port_maps::published_ports;
 use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 
@@ -12,7 +14,7 @@ static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
 
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &TO4, &TO6],
+    sets: &[&CHAIN_OWNERS, &TO4, &TO6],
     open_chains: &[],
     chains: || {
         let mut rules = vec![Rule::default().established().verdict(Verdict::Return).comment("every mode accepts them")];

@@ -1,7 +1,7 @@
 //! The key `ingressPolicy` of the plugin `firewall`: drops packets between bridges that have a policy. It is unrelated
 //! to the ingress ports of overlays.
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, USERS, map, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
@@ -13,7 +13,7 @@ static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
 /// each packet would pay for the look-up.
 pub(crate) static POLICY_BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &FROM, &TO],
+    sets: &[&CHAIN_OWNERS, &FROM, &TO],
     open_chains: &[],
     chains: || {
         let rule = Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy");

@@ -1,6 +1,6 @@
 //! The network options `internal` and `icc` ([`Intent::Isolate`](model::Intent)), which restrict forwarding.
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps a bridge to its chain, for packets from the bridge.
@@ -10,7 +10,7 @@ static TO: Set = map("isolate_to", &[DataType::Ifname]);
 
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &FROM, &TO],
+    sets: &[&CHAIN_OWNERS, &FROM, &TO],
     open_chains: &[],
     chains: || {
         let rules = vec![

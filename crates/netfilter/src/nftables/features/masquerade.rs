@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use model::Family;
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::nftables::features::forward_filter;
 use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, octets};
 
@@ -18,7 +18,7 @@ static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifnam
 
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &SUBNETS4, &SUBNETS6],
+    sets: &[&CHAIN_OWNERS, &SUBNETS4, &SUBNETS6],
     open_chains: &[],
     chains: || {
         let multicast =
@@ -79,12 +79,12 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
 
-/// Returns the rules of a subnet's chain, which apply the rule `others` to packets that leave the subnet.
-fn rules(chain: &SharedChain, others: Rule) -> Vec<Rule> {
+/// Returns the rules of a subnet's chain, which apply the rule `source_nat` to packets that leave the subnet.
+fn rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
     let inside = chain.subnet.map(|subnet| {
         Rule::default().daddr(subnet).verdict(Verdict::Return).comment("containers see each other's addresses")
     });
-    inside.into_iter().chain([others]).collect()
+    inside.into_iter().chain([source_nat]).collect()
 }
 
 /// Whether a chain masquerades a subnet.

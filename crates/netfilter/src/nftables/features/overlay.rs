@@ -1,6 +1,6 @@
 //! Overlays between which the host does not forward packets ([`Intent::SeparateOverlays`](model::Intent)).
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, USERS, map, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps a bridge of an overlay to its chain, for packets from the bridge.
@@ -10,7 +10,7 @@ static TO: Set = set("overlays", &[DataType::Ifname]);
 
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &FROM, &TO],
+    sets: &[&CHAIN_OWNERS, &FROM, &TO],
     open_chains: &[],
     chains: || {
         let rules = vec![Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from an overlay")];

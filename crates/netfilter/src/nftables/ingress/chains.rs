@@ -16,7 +16,9 @@ use model::{Family, Protocol};
 use crate::nftables::definition::{INET, set};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::port_maps::keep_loopback;
-use crate::wire::{ANONYMOUS, DataType, Element, Expression, FIRST, Key, Rule, Selector, Set, Step, Value, register};
+use crate::wire::{
+    ANONYMOUS, DataType, Element, Expression, FIRST_REGISTER, Key, Rule, Selector, Set, Step, Value, register,
+};
 
 /// Maps protocol and port of the host to port of the containers, for the ports that share a chain.
 pub(super) static TARGET_PORTS: Set =
@@ -134,7 +136,7 @@ impl PortChain<'_> {
     fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
         let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
         let select = Rule::default().family(family).l4proto(self.protocol.number()).then([
-            Expression::Load(Selector::saddr(family), FIRST),
+            Expression::Load(Selector::saddr(family), FIRST_REGISTER),
             Expression::Load(Selector::SPORT, register(address)),
             Expression::Hash { length: (address + DataType::Port.length()) as u32, modulus: slots },
             Expression::Lookup(set),

@@ -9,7 +9,8 @@ use model::{Family, KernelError, Mac};
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{
-    DataType, Element, Expression, FIRST, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value, register,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value,
+    register,
 };
 
 /// Maps the overlay's link group and a host's ingress addresses to that host's MAC address in the overlay.
@@ -40,7 +41,7 @@ fn rule(family: Family) -> Rule {
     Rule::default()
         .is(Selector::PROTOCOL, protocol.to_be_bytes())
         .then([
-            Expression::Load(Selector::IIFGROUP, FIRST),
+            Expression::Load(Selector::IIFGROUP, FIRST_REGISTER),
             Expression::ToNetworkOrder(4),
             Expression::Load(Selector::saddr(family), address),
             Expression::Lookup(hosts),

@@ -14,7 +14,7 @@ pub(crate) mod targets;
 
 use model::{Family, KernelError, ingress_addresses};
 
-use crate::nftables::definition::{Base, Chain, ChainKind, INET, Scope, SharedChain, USERS, map, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map, set};
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
@@ -24,7 +24,7 @@ static TO6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
 pub(super) static BASE: Base = Base {
     table: INET,
-    sets: &[&USERS, &TO4, &TO6],
+    sets: &[&CHAIN_OWNERS, &TO4, &TO6],
     open_chains: &[],
     chains: || {
         let rule = |(family, map)| {

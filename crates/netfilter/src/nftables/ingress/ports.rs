@@ -65,14 +65,14 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
     let required = Required::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
-        let seen = look_up(nft, &required, &[])?;
-        let mut steps = seen.create_chains(nft)?;
+        let snapshot = look_up(nft, &required, &[])?;
+        let mut steps = snapshot.create_chains(nft)?;
         if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
             // Ports with conditions come first, because they are more specific.
             steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
         }
-        Ok((Some(seen.generation), steps))
+        Ok((Some(snapshot.generation), steps))
     })
 }
 

@@ -300,7 +300,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {
-        if !elements.iter().any(|other| other.is_at(&element)) {
+        if !elements.iter().any(|other| other.has_same_key(&element)) {
             elements.push(element);
         }
     };

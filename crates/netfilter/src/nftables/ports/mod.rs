@@ -22,7 +22,7 @@ use crate::wire::{Element, Nft};
 
 /// The number of ports per transaction. Each port needs about four messages, and a send must fit into the socket's
 /// buffer (208 KiB).
-const PORTS: usize = 64;
+const PORTS_PER_TRANSACTION: usize = 64;
 /// How often CHECK repeats its comparison if the ruleset changes while it reads.
 const TRIES: usize = 40;
 
@@ -62,7 +62,7 @@ pub(crate) fn install(
     // How many ranges the attachment has in `publishers`, and which ports were listed before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
-    for some in ports.chunks(PORTS) {
+    for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
         let mut new_count = 0;
         let mut is_retry = false;
@@ -70,12 +70,12 @@ pub(crate) fn install(
             // The first transaction reads all ranges. Later ones read the last range, to see whether a DEL has begun
             // meanwhile.
             let first = usize::saturating_sub(count, 1);
-            let mut registry = Registry::read(nft, &base, &tag, first, some)?;
+            let mut registry = Registry::read(nft, &base, &tag, first, chunk)?;
             if count == 0 {
                 if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
                     // An attachment of the same name had other ports and was not deleted.
                     delete(nft, &tag)?;
-                    registry = Registry::read(nft, &base, &tag, first, some)?;
+                    registry = Registry::read(nft, &base, &tag, first, chunk)?;
                 }
                 listed = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
@@ -85,21 +85,21 @@ pub(crate) fn install(
             let before = expected(&registry.entries);
             entries = registry.entries;
             for (port, holders) in &mut entries {
-                add_own(holders, &tag, &wanted[port], may_wait)?;
+                replace_holder(holders, &tag, &wanted[port], may_wait)?;
             }
 
-            let new = PortRange::cover(some.iter().copied().filter(|port| !listed.contains(port)));
+            let new = PortRange::cover(chunk.iter().copied().filter(|port| !listed.contains(port)));
             let end = first + registry.ranges.len();
             new_count = end + new.len();
             let mut after = expected(&entries);
             after.extend(range_elements(&tag, &new, end));
 
-            let mut steps = registry.seen.create_chains(nft)?;
+            let mut steps = registry.snapshot.create_chains(nft)?;
             // If the ports exist, ADD also repairs what other programs have changed.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(replace(nft, before, after, is_uncertain)?);
-            Ok((Some(registry.seen.generation), steps))
+            Ok((Some(registry.snapshot.generation), steps))
         })?;
         count = new_count;
         published.extend(entries.values().flatten().map(Entry::redirection));
@@ -108,13 +108,18 @@ pub(crate) fn install(
 }
 
 /// Replaces the attachment's entries for one host port.
-fn add_own(holders: &mut Vec<Entry>, tag: &OwnerTag, wanted: &[Entry], may_wait: bool) -> Result<(), KernelError> {
+fn replace_holder(
+    holders: &mut Vec<Entry>,
+    tag: &OwnerTag,
+    wanted: &[Entry],
+    may_wait: bool,
+) -> Result<(), KernelError> {
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
     // The container keeps its position ahead of other containers that wait for the port.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
-    let behind = holders.iter().rev().position(is_of_container).unwrap_or(0);
+    let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
@@ -123,7 +128,7 @@ fn add_own(holders: &mut Vec<Entry>, tag: &OwnerTag, wanted: &[Entry], may_wait:
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(conflict(entry, holder));
         }
-        holders.insert(holders.len().saturating_sub(behind), entry.clone());
+        holders.insert(holders.len().saturating_sub(waiting_count), entry.clone());
     }
     Ok(())
 }
@@ -178,34 +183,35 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         let mut count = 0;
         let fitting = ranges.iter().rev().take_while(|range| {
             count += range.ports().count();
-            count <= PORTS
+            count <= PORTS_PER_TRANSACTION
         });
         let first = ranges.len() - fitting.count().max(1);
-        let some = ranges.split_off(first);
-        let ports: Vec<HostPort> = some.iter().flat_map(PortRange::ports).collect();
+        let chunk = ranges.split_off(first);
+        let ports: Vec<HostPort> = chunk.iter().flat_map(PortRange::ports).collect();
 
-        let mut own = Vec::new();
+        let mut removed_entries = Vec::new();
         let mut is_retry = false;
         let mut is_unchanged = true;
         nft.transact(|nft| {
             let mut registry = Registry::read(nft, &nothing, tag, first, &ports)?;
-            is_unchanged = registry.ranges == some;
+            is_unchanged = registry.ranges == chunk;
             if !is_unchanged {
                 return Ok((None, Vec::new()));
             }
 
             let mut before = expected(&registry.entries);
-            before.extend(range_elements(tag, &some, first));
+            before.extend(range_elements(tag, &chunk, first));
             let lists = registry.entries.values_mut();
-            own = lists.flat_map(|list| list.extract_if(.., |entry| entry.is_of(tag))).collect::<Vec<Entry>>();
+            removed_entries =
+                lists.flat_map(|list| list.extract_if(.., |entry| entry.is_of(tag))).collect::<Vec<Entry>>();
             let steps = replace(nft, before, expected(&registry.entries), is_retry)?;
             is_retry = true;
-            Ok((Some(registry.seen.generation), steps))
+            Ok((Some(registry.snapshot.generation), steps))
         })?;
         if !is_unchanged {
             return Ok(false);
         }
-        deleted.extend(own.iter().map(Entry::redirection));
+        deleted.extend(removed_entries.iter().map(Entry::redirection));
     }
     if has_conditions {
         conditions::delete(nft, tag)?;
@@ -261,11 +267,11 @@ pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, Kerne
 }
 
 /// Returns the attachments that have published ports, some more than once.
-pub(crate) fn list_users(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
-    let user = |entry: Entry| RuleOwner::of_comment(&entry.comment, &entry.device, Some(entry.target));
-    let mut users = Vec::from_iter(list_entries(nft)?.into_iter().filter_map(user));
-    users.dedup();
-    Ok(users)
+pub(crate) fn list_rule_owners(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
+    let rule_owner = |entry: Entry| RuleOwner::of_comment(&entry.comment, &entry.device, Some(entry.target));
+    let mut owners = Vec::from_iter(list_entries(nft)?.into_iter().filter_map(rule_owner));
+    owners.dedup();
+    Ok(owners)
 }
 
 fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
@@ -286,7 +292,7 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
         let registry = Registry::read(nft, &base(), &owner.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         // If the generation has changed, a concurrent transaction may have caused the differences. Then compare again.
-        if differences.is_empty() || nft.generation()? == registry.seen.generation {
+        if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
             break;
         }
     }
@@ -306,16 +312,16 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
     let unlisted = existing.into_iter().filter(|entry| !listed.contains(&entry.host_port));
     let unlisted = unlisted.map(|entry| format!("port {} of the host is missing in {}", entry.port(), &PUBLISHERS));
     let mut differences: Vec<String> = missing.chain(unlisted).collect();
-    differences.extend(registry.seen.compare_chains(nft)?);
+    differences.extend(registry.snapshot.compare_chains(nft)?);
 
     let expected = expected(&registry.entries);
-    for (wanted, found) in expected.iter().zip(ask(nft, expected.iter())?) {
+    for (wanted, actual) in expected.iter().zip(ask(nft, expected.iter())?) {
         let set = wanted.set;
-        match found {
-            Some(found) if found == *wanted => {}
-            Some(found) => {
+        match actual {
+            Some(actual) if actual == *wanted => {}
+            Some(actual) => {
                 let data = set.show_data(&wanted.data);
-                let other = set.show_data(&found.data);
+                let other = set.show_data(&actual.data);
                 differences.push(format!("element {wanted} of {set} is {other}, not {data}"));
             }
             None => differences.push(format!("element {wanted} of {set} is missing")),

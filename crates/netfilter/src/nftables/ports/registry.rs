@@ -8,7 +8,7 @@ use crate::nftables::definition::INET;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
 use crate::nftables::required::Required;
-use crate::nftables::ruleset::{self, Seen};
+use crate::nftables::ruleset::{self, Snapshot};
 use crate::redirection::HostPort;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
@@ -21,7 +21,7 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
 /// The kernel's current records for one attachment and a list of host ports.
 pub(super) struct Registry {
-    pub(super) seen: Seen,
+    pub(super) snapshot: Snapshot,
     /// The attachment's port ranges, starting at the requested index.
     pub(super) ranges: Vec<PortRange>,
     /// Whether the attachment has ports with conditions.
@@ -45,9 +45,9 @@ impl Registry {
         let conditional = conditions::chain_name(tag);
         let mut requests = vec![Request::Chain(INET, &conditional)];
         requests.extend(slots.iter().map(Request::Element));
-        let mut seen = ruleset::look_up(nft, required, &requests)?;
+        let mut snapshot = ruleset::look_up(nft, required, &requests)?;
 
-        let mut replies = std::mem::take(&mut seen.replies).into_iter();
+        let mut replies = std::mem::take(&mut snapshot.replies).into_iter();
         let has_conditions = replies.next().is_some_and(|reply| reply.exists());
         let mut replies = replies.map(Reply::element);
         let ranges = read_slots(nft, replies.by_ref().take(RANGES).collect(), &range)?;
@@ -58,7 +58,7 @@ impl Registry {
             let holders = read_slots(nft, replies.by_ref().take(HOLDERS).collect(), &|index| slot(port, index))?;
             entries.insert(port, holders.iter().filter_map(|element| Entry::read(port, element)).collect());
         }
-        Ok(Self { seen, ranges, has_conditions, entries })
+        Ok(Self { snapshot, ranges, has_conditions, entries })
     }
 
     /// Returns the ports in the ranges.
@@ -67,23 +67,23 @@ impl Registry {
     }
 }
 
-/// Reads the elements with consecutive indexes, up to the first gap. `found` holds the first elements, which the caller
-/// has already requested.
+/// Reads the elements with consecutive indexes, up to the first gap. `replies` holds the first elements, which the
+/// caller has already requested.
 fn read_slots(
     nft: &mut Nft,
-    mut found: Vec<Option<Element>>,
+    mut replies: Vec<Option<Element>>,
     slot: &dyn Fn(usize) -> Element,
 ) -> Result<Vec<Element>, KernelError> {
     let mut list = Vec::new();
     let mut asked = 0;
     loop {
-        asked += found.len();
-        list.extend(found.into_iter().map_while(|element| element));
+        asked += replies.len();
+        list.extend(replies.into_iter().map_while(|element| element));
         if list.len() < asked {
             return Ok(list);
         }
         let slots: Vec<Element> = (asked..asked * 2).map(slot).collect();
-        found = ask(nft, slots.iter())?;
+        replies = ask(nft, slots.iter())?;
     }
 }
 
@@ -105,8 +105,8 @@ fn identity(element: &Element) -> (&'static str, Vec<u8>) {
 /// an endpoint.
 pub(super) fn expected(entries: &Entries) -> Vec<Element> {
     let mut all: Vec<Element> = entries.values().flat_map(|list| elements(list)).collect();
-    let mut seen = HashSet::with_capacity(all.len());
-    all.retain(|element| seen.insert(identity(element)));
+    let mut identities = HashSet::with_capacity(all.len());
+    all.retain(|element| identities.insert(identity(element)));
     all
 }
 
@@ -123,8 +123,8 @@ pub(super) fn replace(
         for new in &after {
             existing.entry(identity(new)).or_insert_with(|| new.clone());
         }
-        let found = ask(nft, existing.values())?.into_iter().flatten();
-        existing = found.map(|element| (identity(&element), element)).collect();
+        let replies = ask(nft, existing.values())?.into_iter().flatten();
+        existing = replies.map(|element| (identity(&element), element)).collect();
     }
 
     let mut steps = Vec::with_capacity(existing.len() + after.len());

@@ -23,7 +23,7 @@ fn endpoints_in_a_subnet_share_a_chain_and_iptables_needs_none() {
     ];
     let required = Required::of(&owner, &intents);
     assert_eq!(names(&required), ["ipmasq-cni0-10.1.2.0/24"]);
-    assert_eq!(required.elements, [required.chains[0].network_user("web")]);
+    assert_eq!(required.elements, [required.chains[0].network_owner_element("web")]);
     assert_eq!(required.bases.len(), 2);
     assert_eq!(endpoint_elements(&owner, &intents), []);
     let spoof = [Intent::SpoofCheck { port: "veth1".into(), mac: Mac([2, 0, 0, 0, 0, 1]) }];
@@ -32,12 +32,12 @@ fn endpoints_in_a_subnet_share_a_chain_and_iptables_needs_none() {
 }
 
 #[test]
-fn the_key_of_a_user_begins_with_the_tag_of_its_network() {
+fn the_key_of_an_owner_begins_with_the_tag_of_its_network() {
     let subnet = "10.1.2.0/24".parse().unwrap();
-    let user = |device| SharedChain::of_subnet(&masquerade::SUBNET, device, subnet).network_user("web");
-    assert!(user("cni0").to_string().starts_with("0xcbead8fe . 0x640f4d4a . "), "{}", user("cni0"));
-    assert_eq!(user("cni0").comment, "cbead8fe640f4d4a-0000000000000000, net: web");
-    assert_ne!(user("cni0").key, user("cni1").key);
+    let chain_owner = |device| SharedChain::of_subnet(&masquerade::SUBNET, device, subnet).network_owner_element("web");
+    assert!(chain_owner("cni0").to_string().starts_with("0xcbead8fe . 0x640f4d4a . "), "{}", chain_owner("cni0"));
+    assert_eq!(chain_owner("cni0").comment, "cbead8fe640f4d4a-0000000000000000, net: web");
+    assert_ne!(chain_owner("cni0").key, chain_owner("cni1").key);
 }
 
 #[test]

@@ -16,7 +16,8 @@ use model::{Family, KernelError, OwnerTag};
 use crate::foreign::firewalld::Member;
 use crate::foreign::{other_tables, records};
 use crate::nftables::definition::{
-    BRIDGE, Base, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, USERS, VERSION, create_version, marks, set,
+    BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION, create_version,
+    marks, set,
 };
 use crate::nftables::features::{
     forward_filter, gateway_mode, isolation, masquerade, overlay, router_advertisements, spoof_check,
@@ -58,8 +59,8 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("inbound6-routed-", gateway_mode::KINDS[3]),
 ];
 
-/// The maps of layout 1 that have the elements of [`USERS`].
-const LAYOUT_1_USERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
+/// The maps of layout 1 that have the elements of [`CHAIN_OWNERS`].
+const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
 /// The sets that have other names in layout 1, each with the set that inherits its elements. `None` means that the
 /// elements are derived from the shared chains instead.
@@ -104,9 +105,9 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     }
 
     let network = OwnerTag::network_hash(network);
-    let users = nft.shared_elements(&USERS)?;
-    let mut outdated = users.iter().filter(|user| OwnerTag::is_outdated(&user.comment));
-    Ok(outdated.any(|user| OwnerTag::read(&user.comment).is_some_and(|tag| tag.network == network)))
+    let owners = nft.shared_elements(&CHAIN_OWNERS)?;
+    let mut outdated = owners.iter().filter(|chain_owner| OwnerTag::is_outdated(&chain_owner.comment));
+    Ok(outdated.any(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tag.network == network)))
 }
 
 /// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's
@@ -208,9 +209,9 @@ impl Upgrade {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
             let renamed = LAYOUT_1_SETS.iter().find(|(of, old_name, _)| (*of, *old_name) == (table, name.as_str()));
             if let Some(set) = LAYOUT_1_ZONED.iter().find(|set| (set.table, set.name) == (table, name.as_str())) {
-                self.take_over_addresses(nft.elements(&[set])?);
-            } else if name == USERS.name || LAYOUT_1_USERS.contains(&name.as_str()) {
-                self.take_over_users(nft.elements_of(&name, &USERS)?);
+                self.convert_addresses(nft.elements(&[set])?);
+            } else if name == CHAIN_OWNERS.name || LAYOUT_1_OWNERS.contains(&name.as_str()) {
+                self.convert_owners(nft.elements_of(&name, &CHAIN_OWNERS)?);
             } else if let Some(set) = current.copied().or(renamed.and_then(|(.., set)| *set)) {
                 if let Some(base) = BASES.iter().find(|base| base.sets.contains(&set)) {
                     self.new.add_base(base);
@@ -231,7 +232,7 @@ impl Upgrade {
 
     /// Converts layout 1's list of addresses in firewalld zones. Each address gets a record for accept rules, and
     /// leaves its zone when that record is deleted.
-    fn take_over_addresses(&mut self, addresses: Vec<Element>) {
+    fn convert_addresses(&mut self, addresses: Vec<Element>) {
         for address in addresses {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
@@ -239,7 +240,9 @@ impl Upgrade {
             // Handle 0 matches no table of firewalld, so the next ADD adds the address to the zone again.
             self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
-            self.new.elements.push(chain.user(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
+            self.new
+                .elements
+                .push(chain.owner_element(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
             self.add_chain(chain);
         }
     }
@@ -253,13 +256,13 @@ impl Upgrade {
 
     /// Converts the owners of shared chains. Their comments mark them as outdated, because their networks may lack
     /// rules that 0.1.0 and later releases create.
-    fn take_over_users(&mut self, users: Vec<Element>) {
-        for user in users {
-            let Some(chain) = user.target().and_then(parse_name) else { continue };
-            let hash = Key::default().bytes(&user.key[..8]);
-            let new = chain.user(hash, OwnerTag::outdated_comment(&user.comment));
+    fn convert_owners(&mut self, owners: Vec<Element>) {
+        for chain_owner in owners {
+            let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
+            let hash = Key::default().bytes(&chain_owner.key[..8]);
+            let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
             // Do not add the writer mark: the old element may come from a saved ruleset.
-            self.new.elements.push(Element { has_writer_mark: user.has_writer_mark, ..new });
+            self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }
     }

@@ -48,17 +48,17 @@ pub(crate) enum Caller {
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
-        let seen = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
+        let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
         let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
-        let exists = seen.replies.iter().any(Reply::exists) || !overlays.is_empty();
+        let exists = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
         if !exists || (needs_agent && caller != Caller::OverlayAgent) {
             return Ok((None, Vec::new()));
         }
 
         let senders = nft.elements(&SENDERS)?;
-        let mut steps = seen.create_chains(nft)?;
+        let mut steps = snapshot.create_chains(nft)?;
         for Element { key: place, comment, .. } in overlays {
             let [a, b, _, _, c, d, e, _] = place[..] else { continue };
             let overlay = Overlay { port: u16::from_be_bytes([a, b]), vni: u32::from_be_bytes([0, c, d, e]) };
@@ -78,6 +78,6 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         steps.push(Step::FlushChain(INET, CHAIN.into()));
         steps.push(Step::DeleteChain(INET, CHAIN.into()));
         steps.extend(SENDERS.into_iter().chain([&NETWORKS]).map(|set| Step::DeleteSet(INET, set.name.into())));
-        Ok((Some(seen.generation), steps))
+        Ok((Some(snapshot.generation), steps))
     })
 }
