@@ -165,7 +165,8 @@ impl Directory {
 
     /// Writes the domain of a network. Call it before [`Directory::write`], whose change the resolver notices.
     pub(crate) fn write_domain(&self, network: &str, domain: Option<&str>) -> Result<(), KernelError> {
-        let (name, domain) = (file_name(network), domain.unwrap_or_default());
+        let name = file_name(network);
+        let domain = domain.unwrap_or_default();
         if self.read_domain(&name).as_deref() == Some(domain) {
             return Ok(());
         }
@@ -176,16 +177,16 @@ impl Directory {
         remove(&self.domains().join(file_name(network)))
     }
 
-    /// The path of a network's file.
-    fn network(&self, network: &str, internal: bool) -> PathBuf {
-        self.networks().join(file_name(network) + if internal { INTERNAL } else { "" })
+    /// Returns the path of a network's file. `suffix` is [`INTERNAL`] or empty.
+    fn network_path(&self, network: &str, suffix: &str) -> PathBuf {
+        self.networks().join(file_name(network) + suffix)
     }
 
     /// Reads the file of a network. `None` if it does not exist.
     pub(crate) fn read(&self, network: &str) -> Result<Option<Network>, KernelError> {
-        for internal in [false, true] {
-            if let Some(text) = read(&self.network(network, internal))? {
-                return Ok(Some(Network { file: NetworkFile::parse(&text), internal }));
+        for suffix in ["", INTERNAL] {
+            if let Some(text) = read(&self.network_path(network, suffix))? {
+                return Ok(Some(Network { file: NetworkFile::parse(&text), internal: suffix == INTERNAL }));
             }
         }
         Ok(None)
@@ -193,7 +194,8 @@ impl Directory {
 
     /// Writes the file of a network, or deletes it if no container on this host needs it.
     pub(crate) fn write(&self, network: &str, content: &Network) -> Result<(), KernelError> {
-        let path = self.network(network, content.internal);
+        let suffix = if content.internal { INTERNAL } else { "" };
+        let path = self.network_path(network, suffix);
         if content.file.is_unused() {
             remove(&path)?;
         } else {
@@ -204,7 +206,8 @@ impl Directory {
 
     /// Deletes the file that a network has had before it became internal, or ceased to be.
     pub(crate) fn remove_other_kind(&self, network: &str, content: &Network) -> Result<(), KernelError> {
-        remove(&self.network(network, !content.internal))
+        let other_suffix = if content.internal { "" } else { INTERNAL };
+        remove(&self.network_path(network, other_suffix))
     }
 
     /// Deletes the file that a killed process may have left.

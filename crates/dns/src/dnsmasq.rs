@@ -38,11 +38,11 @@ fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
 /// Ends the `dnsmasq` of a network, and removes its files.
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
     let Some(directory) = directory(network) else { return Ok(()) };
-    let stop = || {
-        process(&directory)?.map_or(Ok(()), |process| process.end(Signal::SIGKILL))?;
-        fs::remove_dir_all(&directory)
-    };
-    stop().map_err(|error| KernelError::io(format!("stop the dnsmasq of {}", directory.display()), &error))
+    let failed = |error| KernelError::io(format!("stop the dnsmasq of {}", directory.display()), &error);
+    if let Some(process) = process(&directory).map_err(failed)? {
+        process.end(Signal::SIGKILL).map_err(failed)?;
+    }
+    fs::remove_dir_all(&directory).map_err(failed)
 }
 
 /// Removes the names of a container. Ends the `dnsmasq` if no other one is left.
@@ -53,11 +53,13 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
     if lines.is_empty() {
         return stop(network);
     }
-    let reload = || {
-        fs::write(directory.join("addnhosts"), lines.join("\n") + "\n")?;
-        process(&directory)?.map_or(Ok(()), |process| process.signal(Signal::SIGHUP))
-    };
-    reload().map_err(|error| KernelError::io(format!("change the names in {}", directory.display()), &error))
+
+    let failed = |error| KernelError::io(format!("change the names in {}", directory.display()), &error);
+    fs::write(directory.join("addnhosts"), lines.join("\n") + "\n").map_err(failed)?;
+    if let Some(process) = process(&directory).map_err(failed)? {
+        process.signal(Signal::SIGHUP).map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// The running `dnsmasq`. It may have ended, and its id may belong to another process.

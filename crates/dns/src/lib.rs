@@ -67,15 +67,17 @@ impl DnsServer for HostDns {
         directory.write_domain(name, entry.domain.as_deref())?;
         directory.write(name, &Network { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
+
         let tag = entry.owner.tag().to_string();
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
             // A repair may reach the same namespace by a process, which can end before the container.
-            let is_kept = |saved: &SandboxFile| {
-                self.keeps_sandbox || saved.cookie.is_some_and(|_| saved.has_same_netns(&sandbox))
+            let sandbox = match directory.read_sandbox(&tag)? {
+                Some(saved) if self.keeps_sandbox => saved,
+                Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
+                _ => sandbox,
             };
-            let sandbox = directory.read_sandbox(&tag)?.filter(is_kept).unwrap_or(sandbox);
             directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
@@ -96,20 +98,25 @@ impl DnsServer for HostDns {
                 path.display()
             )));
         }
+
         let tag = owner.tag().to_string();
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
-        let response = request::ask(&directory, &if has_sockets { format!("check {tag}") } else { "check".into() })?;
+        let check = if has_sockets { format!("check {tag}") } else { "check".into() };
+        let response = request::ask(&directory, &check)?;
         if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
-        let not_running = || format!("{PROGRAM} is not running; `cnm repair` starts it");
-        Ok(Some(response.unwrap_or_else(not_running)).filter(|difference| difference != OK))
+        Ok(match response.as_deref() {
+            Some(OK) => None,
+            Some(_) => response,
+            None => Some(format!("{PROGRAM} is not running; `cnm repair` starts it")),
+        })
     }
 
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let tag = owner.tag().to_string();
         dnsmasq::remove(&owner.network, addresses)?;
-        let find = |directory: &Directory| Ok(Vec::from_iter(directory.has_sandbox(&tag).then_some(tag)));
+        let find = |directory: &Directory| Ok(if directory.has_sandbox(&tag) { vec![tag] } else { Vec::new() });
         remove_entries(&owner.network, |file| file.remove(owner, addresses), find)
     }
 
@@ -153,7 +160,8 @@ pub fn follow_lease(
 /// # Errors
 /// If the namespace does not exist, or the resolver fails.
 pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
-    let (directory, tag) = (Directory::lock()?, owner.tag().to_string());
+    let directory = Directory::lock()?;
+    let tag = owner.tag().to_string();
     if directory.read_sandbox(&tag)?.is_some_and(|sandbox| sandbox.path == path)
         || !directory.read(&owner.network)?.is_some_and(|network| network.file.has_attachment(owner))
     {
@@ -172,11 +180,13 @@ pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
 /// If the files of the networks cannot be read.
 pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     let directory = Directory::unlocked();
-    let mut found = Vec::new();
+    let mut gateways = Vec::new();
     for name in directory.list_networks()? {
-        found.extend(directory.read(&name)?.into_iter().flat_map(|network| network.file.servers));
+        if let Some(network) = directory.read(&name)? {
+            gateways.extend(network.file.servers);
+        }
     }
-    Ok(found)
+    Ok(gateways)
 }
 
 /// Removes entries from the file of a network, and the files of their sandboxes. The resolver ends if no container is

@@ -41,13 +41,15 @@ impl RemoteEntry {
     /// The line of the file. `None` if the resolver could not use it.
     pub(crate) fn line(&self) -> Option<String> {
         let names: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| is_domain_name(name)).collect();
-        let is_valid = is_container_id(&self.id) && !names.is_empty() && !self.addresses.is_empty();
+        if !is_container_id(&self.id) || names.is_empty() || self.addresses.is_empty() {
+            return None;
+        }
 
         let mut id = format!("{REMOTE}{}/{}", self.host, self.id);
         if !self.round_trip.is_zero() {
             id += &format!("{ROUND_TRIP}{}", self.round_trip.as_micros());
         }
-        is_valid.then(|| line(&id, &self.addresses, &names))
+        Some(line(&id, &self.addresses, &names))
     }
 }
 
@@ -81,7 +83,11 @@ impl Container {
         let is_local = !line.starts_with(REMOTE);
         let mut fields = line.split(' ');
         let micros = fields.next().and_then(|id| id.split_once(ROUND_TRIP)?.1.parse().ok());
-        let [v4, v6, names] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        let v4 = fields.next().unwrap_or_default();
+        let v6 = fields.next().unwrap_or_default();
+        let names = fields.next().unwrap_or_default();
+
+        // The last name of a local container is the attachment's tag, which must not resolve.
         let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
         Self {
             addresses: addresses(v4).chain(addresses(v6)).collect(),
@@ -154,7 +160,8 @@ impl NetworkFile {
 
     /// Whether the file has exactly this entry.
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
-        let (expected, tag) = (local_line(entry), entry.owner.tag().endpoint);
+        let expected = local_line(entry);
+        let tag = entry.owner.tag().endpoint;
         // Further names may follow those of the entry.
         let start = expected.strip_suffix(&tag).unwrap_or(&expected);
         let is_same = |line: &String| line.starts_with(start) && tag_of(line) == tag;
@@ -222,8 +229,9 @@ fn local_line(entry: &DnsEntry) -> String {
 }
 
 fn line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
-    let family = |v4| join(addresses.iter().filter(|ip| ip.is_ipv4() == v4));
-    format!("{id} {} {} {}", family(true), family(false), names.join(","))
+    let v4 = join(addresses.iter().filter(|ip| ip.is_ipv4()));
+    let v6 = join(addresses.iter().filter(|ip| ip.is_ipv6()));
+    format!("{id} {v4} {v6} {}", names.join(","))
 }
 
 /// The addresses in a list with commas.

@@ -64,7 +64,8 @@ impl Directory {
             let lines = |entries: &[RemoteEntry]| -> Lines {
                 entries.iter().filter(|entry| entry.host == host).filter_map(line_of).collect()
             };
-            let (old, new) = (lines(old), lines(new));
+            let old = lines(old);
+            let new = lines(new);
             let is_kept = |line: &&str| {
                 line.rsplit_once(' ').is_some_and(|(key, _)| !old.contains_key(key) && !new.contains_key(key))
             };
@@ -86,9 +87,12 @@ impl Directory {
     /// If a file cannot be deleted.
     pub fn remove_remote_except<'a>(&self, networks: impl IntoIterator<Item = &'a str>) -> Result<(), KernelError> {
         let keep: Vec<String> = networks.into_iter().map(file_name).collect();
-        let all = list(&self.hosts())?;
-        let mut unused = all.iter().filter(|name| !keep.contains(name));
-        unused.try_for_each(|name| remove_with(|path| fs::remove_dir_all(path), &self.hosts_of(name)))
+        for name in list(&self.hosts())? {
+            if !keep.contains(&name) {
+                remove_with(|path| fs::remove_dir_all(path), &self.hosts_of(&name))?;
+            }
+        }
+        Ok(())
     }
 
     fn read_host(&self, network: &str, host: IpAddr) -> Result<Lines, KernelError> {

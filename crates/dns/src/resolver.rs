@@ -14,12 +14,15 @@ use crate::upgrade::{self, ask_unless_outdated};
 
 /// Finds the program: beside the plugins, or where other programs are.
 pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
-    let own = own_path().and_then(|path| fs::canonicalize(path).ok());
-    let beside = own.map(|path| path.with_file_name(PROGRAM)).filter(|path| path.is_file());
-    let advice = |_| {
+    if let Some(plugin) = own_path().and_then(|path| fs::canonicalize(path).ok()) {
+        let resolver = plugin.with_file_name(PROGRAM);
+        if resolver.is_file() {
+            return Ok(resolver);
+        }
+    }
+    programs::find(PROGRAM, "cnm").map_err(|_| {
         KernelError::other(format!("run {PROGRAM}"), "not found; install it beside the plugins, from the same release")
-    };
-    beside.map_or_else(|| programs::find(PROGRAM, "cnm").map_err(advice), Ok)
+    })
 }
 
 /// Makes the resolver read the files that have changed without a request. Returns whether it is running.

@@ -38,7 +38,9 @@ impl SandboxFile {
         let (text, cookie) =
             text.rsplit_once(COOKIE).map_or((text, None), |(line, number)| (line, number.parse().ok()));
         let mut fields = text.splitn(3, ' ');
-        let (inode, network, path) = (fields.next()?.parse().ok()?, fields.next()?, fields.next()?);
+        let inode = fields.next()?.parse().ok()?;
+        let network = fields.next()?;
+        let path = fields.next()?;
         Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
     }
 
