@@ -77,14 +77,17 @@ impl Daemon<'_> {
     /// systemd ends all processes of a session or service with it. It starts a service again if it was killed, but a
     /// service is in the namespaces of systemd. So from other namespaces, only a scope is possible.
     fn systemd_run(&self) -> Option<Vec<OsString>> {
-        let systemd_run = has_systemd().then(|| programs::find("systemd-run", "systemd").ok())??;
+        if !has_systemd() {
+            return None;
+        }
+        let systemd_run = programs::find("systemd-run", "systemd").ok()?;
         let namespace = |process: &str, kind: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
-        let is_beside_systemd = ["mnt", "net", "pid", "user"]
+        let shares_systemd_namespaces = ["mnt", "net", "pid", "user"]
             .into_iter()
             .all(|kind| namespace("self", kind).is_some_and(|inode| Some(inode) == namespace("1", kind)));
 
         let name = self.name;
-        let options = if is_beside_systemd {
+        let options = if shares_systemd_namespaces {
             format!(
                 "--unit={name}-{} --setenv={DAEMON_NAME}={name} -pSyslogIdentifier={name} -pLimitNOFILE=524288 \
                  -pRestart=on-failure -pRestartSec=300ms -pStartLimitIntervalSec=0",
@@ -185,8 +188,11 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
 fn read_version(program: &Path) -> Option<String> {
     let limits = Limits { time: Some(START_TIMEOUT), ..Limits::default() };
     let output = process::run(&Call { arguments: &["--version"], limits, ..Call::new(program) }).ok()?;
+    if !output.status.success() {
+        return None;
+    }
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    text.lines().next().filter(|_| output.status.success()).map(str::to_owned)
+    text.lines().next().map(str::to_owned)
 }
 
 impl NewBinary {

@@ -39,7 +39,8 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
         return None;
     }
 
-    let (socket, parent) = (socket.as_raw_fd(), std::process::id());
+    let socket = socket.as_raw_fd();
+    let parent = std::process::id();
     // SAFETY: the child only makes system calls, and ends without running destructors. `message` outlives the call that
     // reads it.
     unsafe {
@@ -65,7 +66,7 @@ fn are_orphans_reaped() -> bool {
         return true;
     }
     // `/proc` may be that of another PID namespace.
-    fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&std::process::id().to_string()))
+    fs::read_link("/proc/self").is_ok_and(|pid| pid == Path::new(&std::process::id().to_string()))
         && fs::read_to_string("/proc/1/comm").is_ok_and(|name| REAPERS.contains(&name.trim_end()))
 }
 

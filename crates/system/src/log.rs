@@ -6,6 +6,8 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 
+use nix::libc::LOG_DAEMON;
+
 /// The environment variable with the name of a daemon that [`Daemon::start`](crate::daemon::Daemon::start) has started.
 pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
 /// The log file of such a daemon is emptied at this size, because it is in memory and nothing rotates it.
@@ -61,8 +63,8 @@ pub fn write(level: Level, message: impl Display) {
         if metadata.len() > MAX_FILE_BYTES {
             let _ = file.set_len(0);
         }
-        // syslog(3): 24 is the facility of daemons.
-        let line = format!("<{}>{name}[{}]: {message}", 24 + level as u8, std::process::id());
+        let priority = LOG_DAEMON | level as i32;
+        let line = format!("<{priority}>{name}[{}]: {message}", std::process::id());
         let _ = UnixDatagram::unbound().and_then(|socket| {
             socket.set_nonblocking(true)?;
             socket.send_to(line.as_bytes(), "/dev/log")

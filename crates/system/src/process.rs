@@ -229,8 +229,8 @@ struct Pipes<'a> {
     stderr: Option<ChildStderr>,
     /// Readable when the child has ended. `None` on kernels before 5.3.
     pidfd: Option<OwnedFd>,
-    /// What was read from stdout and stderr.
-    output: (Vec<u8>, Vec<u8>),
+    stdout_bytes: Vec<u8>,
+    stderr_bytes: Vec<u8>,
     /// [`Limits::output`].
     output_limit: usize,
     deadline: Option<Instant>,
@@ -244,7 +244,8 @@ impl<'a> Pipes<'a> {
             stdout: child.stdout.take(),
             stderr: child.stderr.take(),
             pidfd: pidfd(child.id()),
-            output: (Vec::new(), Vec::new()),
+            stdout_bytes: Vec::new(),
+            stderr_bytes: Vec::new(),
             output_limit: call.limits.output,
             deadline: call.limits.time.map(|time| Instant::now() + time),
         };
@@ -275,14 +276,14 @@ impl<'a> Pipes<'a> {
                 self.write()?;
             }
             if stdout || has_ended {
-                read(&mut self.stdout, &mut self.output.0, self.output_limit)?;
+                read(&mut self.stdout, &mut self.stdout_bytes, self.output_limit)?;
             }
             if stderr || has_ended {
-                read(&mut self.stderr, &mut self.output.1, self.output_limit)?;
+                read(&mut self.stderr, &mut self.stderr_bytes, self.output_limit)?;
             }
             let output_closed = self.stdout.is_none() && self.stderr.is_none();
             if has_ended || (self.pidfd.is_none() && output_closed) {
-                return Ok(self.output);
+                return Ok((self.stdout_bytes, self.stderr_bytes));
             }
         }
     }

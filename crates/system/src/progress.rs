@@ -35,7 +35,8 @@ pub struct Counted<I> {
 
 /// Counts the items of a loop. `noun` names one of them: `network 3 of 500`.
 pub fn count<I: ExactSizeIterator>(noun: &'static str, items: impl IntoIterator<IntoIter = I>) -> Counted<I> {
-    let (items, mut positions) = (items.into_iter(), positions());
+    let items = items.into_iter();
+    let mut positions = positions();
     positions.push(Position { noun, step: 0, steps: items.len() });
     Counted { items, depth: positions.len() - 1 }
 }

@@ -126,11 +126,11 @@ impl RunningProcess {
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         // SAFETY: the call takes a descriptor that is open, integers, and a null pointer, which means no further
         // information.
-        let answer = unsafe {
+        let result = unsafe {
             let none = std::ptr::null::<libc::siginfo_t>();
             libc::syscall(libc::SYS_pidfd_send_signal, self.pidfd.as_raw_fd(), signal as libc::c_int, none, 0)
         };
-        match Errno::result(answer) {
+        match Errno::result(result) {
             Ok(_) | Err(Errno::ESRCH) => Ok(()),
             Err(errno) => Err(errno.into()),
         }

@@ -12,7 +12,8 @@ impl Trace {
     /// Begins to measure. Call this before the change.
     #[must_use]
     pub fn start() -> Self {
-        Self(std::env::var_os("CNM_TRACE").filter(|value| !value.is_empty() && value != "0").map(|_| Instant::now()))
+        let is_enabled = std::env::var_os("CNM_TRACE").is_some_and(|value| !value.is_empty() && value != "0");
+        Self(is_enabled.then(Instant::now))
     }
 
     /// Prints the duration. Call this after the change. `changes` are all changes that were sent together.

@@ -8,6 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use nix::libc::{STDERR_FILENO, STDOUT_FILENO};
 use nix::sched::CloneFlags;
 use nix::unistd::{Gid, Uid};
 
@@ -45,7 +46,7 @@ impl Relaunch {
             }
         }
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
-        command.stdin(Stdio::null()).stdout(output(1)).stderr(output(2));
+        command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
         let place = Place::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.

@@ -24,7 +24,7 @@ pub fn run_path(path: impl AsRef<Path>) -> PathBuf {
         return path.to_owned();
     }
 
-    let mut own = PathBuf::from(format!("{}.rootless", entry.display()));
-    own.extend(path.strip_prefix(entry).into_iter().flatten());
-    own
+    let mut rootless_path = PathBuf::from(format!("{}.rootless", entry.display()));
+    rootless_path.extend(path.strip_prefix(entry).into_iter().flatten());
+    rootless_path
 }
