@@ -36,7 +36,8 @@ const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherited) -> io::Result<()> {
-    let (socket, log) = (directory.socket(), directory.log());
+    let socket = directory.socket();
+    let log = directory.log();
     let listener = listen(&socket, Replace::Always)?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
@@ -67,17 +68,17 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         };
         // One after the other: a request may change the sockets of another one. The plugin tells the user if it gets no
         // answer.
-        let _ = timeout(REQUEST_LIMIT, answer(stream, &sandboxes)).await;
+        let _ = timeout(REQUEST_LIMIT, handle_request(stream, &sandboxes)).await;
     }
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
 }
 
-async fn answer(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
+async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
     (&mut stream).take(LONGEST).read_to_string(&mut request).await?;
     let peer = stream.peer_cred()?.pid();
-    let answer = match request.trim().split_once(' ') {
+    let problem = match request.trim().split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
         None if matches!(request.trim(), "ready" | "version") => None,
         None if request.trim() == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
@@ -90,7 +91,7 @@ async fn answer(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::R
     for _ in 0..2 {
         yield_now().await;
     }
-    stream.write_all(answer.as_deref().unwrap_or(OK).as_bytes()).await
+    stream.write_all(problem.as_deref().unwrap_or(OK).as_bytes()).await
 }
 
 /// Closes sockets when the mount of their network namespace has gone: a runtime may delete it without DEL.

@@ -82,7 +82,8 @@ pub(crate) async fn forward(attempts: Vec<Attempt>) -> Option<Vec<u8>> {
 /// Asks the servers until a response counts. Leaves those that have not responded in `pending`.
 async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u8>> {
     let mut unsent = attempts.into_iter().peekable();
-    let (mut nxdomain, mut failure) = (None::<Fallback>, None);
+    let mut nxdomain: Option<Fallback> = None;
+    let mut failure: Option<Fallback> = None;
     loop {
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
         let deadline = if asks_next {

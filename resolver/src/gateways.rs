@@ -55,7 +55,8 @@ impl Gateways {
     /// Answers at the gateways of exactly the networks with these file names. A failure is only logged, because most
     /// containers do not need these sockets.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut Inherited) {
-        let (mut wanted, mut clients) = (NetworksByGateway::new(), GatewayClients::new());
+        let mut wanted = NetworksByGateway::new();
+        let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
             for &gateway in &network.servers {

@@ -146,8 +146,8 @@ impl Handler {
     /// Many configurations name the gateway as their DNS server, although no server of the host listens there. Then the
     /// host's upstream servers are asked, except those that may be a gateway again.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<Network>]) -> Reply {
-        let is_named = |network: &Rc<Network>| !network.internal && network.forwards_only_to_gateways();
-        if self.place == Place::Sandbox || !networks.iter().any(is_named) {
+        let uses_gateway_as_upstream = |network: &Rc<Network>| !network.internal && network.forwards_only_to_gateways();
+        if self.place == Place::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
 
@@ -176,7 +176,8 @@ impl Handler {
             None => self.upstream.host_servers(),
         };
 
-        let (mut attempts, mut fallbacks) = (Vec::new(), Vec::new());
+        let mut attempts = Vec::new();
+        let mut fallbacks = Vec::new();
         for (rank, server) in servers.into_iter().enumerate() {
             let attempt =
                 |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };

@@ -64,7 +64,9 @@ impl Inherited {
     /// The inode of the calling thread's network namespace. `None` if there are no sockets, which saves an ADD the
     /// time.
     fn current_netns(&self) -> Option<u64> {
-        self.udp.keys().chain(self.tcp.keys()).next()?;
+        if self.udp.is_empty() && self.tcp.is_empty() {
+            return None;
+        }
         fs::metadata("/proc/thread-self/ns/net").ok().map(|metadata| metadata.ino())
     }
 }

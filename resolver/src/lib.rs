@@ -97,15 +97,18 @@ fn run() -> io::Result<()> {
     let mut descriptors = system::process::take_inherited_descriptors();
     // Each sandbox needs four sockets, and the usual limit is 1,024 files. Root can raise it; root of a user namespace
     // only up to the hard limit.
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
-        .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, most, most))?;
+        .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
 
     let directory = Directory::unlocked();
     directory.create()?;
     descriptors.extend(upgrade::replace_22bfaad(&directory)?);
     let mut inherited = Inherited::new(descriptors);
-    let lock_file = inherited.lock.take().map_or_else(|| File::open(directory.path()), Ok)?;
+    let lock_file = match inherited.lock.take() {
+        Some(file) => file,
+        None => File::open(directory.path())?,
+    };
     // The lock prevents that two resolvers run.
     if !wait_until(END_TIMEOUT, LOCK_INTERVAL, || lock_file.try_lock().is_ok()) {
         return Ok(());

@@ -63,8 +63,14 @@ impl Sockets {
     /// Opens the sockets in the network namespace of this thread.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Self> {
         let tcp_address = netfilter::tcp_socket_address(address);
-        let udp = inherited.take_udp(address).map_or_else(|| std::net::UdpSocket::bind(address), Ok)?;
-        let tcp = inherited.take_tcp(tcp_address).map_or_else(|| std::net::TcpListener::bind(tcp_address), Ok)?;
+        let udp = match inherited.take_udp(address) {
+            Some(socket) => socket,
+            None => std::net::UdpSocket::bind(address)?,
+        };
+        let tcp = match inherited.take_tcp(tcp_address) {
+            Some(listener) => listener,
+            None => std::net::TcpListener::bind(tcp_address)?,
+        };
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         Ok(Self { udp, tcp })
@@ -72,7 +78,8 @@ impl Sockets {
 
     /// Starts to answer queries.
     pub(crate) fn listen(self, handler: Rc<Handler>) -> io::Result<Listener> {
-        let (udp, tcp) = (Rc::new(UdpSocket::from_std(self.udp)?), Rc::new(TcpListener::from_std(self.tcp)?));
+        let udp = Rc::new(UdpSocket::from_std(self.udp)?);
+        let tcp = Rc::new(TcpListener::from_std(self.tcp)?);
         let tasks = [
             spawn_local(serve_udp(Rc::clone(&udp), Rc::clone(&handler))),
             spawn_local(serve_tcp(Rc::clone(&tcp), Rc::downgrade(&udp), Rc::clone(&handler))),
@@ -124,7 +131,8 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handle
         };
         while connections.try_join_next().is_some() {}
         let Some(permit) = handler.admit_connection(peer) else { continue };
-        let (handler, listening) = (Rc::clone(&handler), listening.clone());
+        let handler = Rc::clone(&handler);
+        let listening = listening.clone();
         connections.spawn_local(async move {
             // An error means that the client has closed the connection, or sends no more queries.
             let _ = serve_connection(stream, peer, &listening, &handler).await;

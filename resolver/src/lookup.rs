@@ -34,8 +34,13 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<Network>]) -> Lookup {
             _ => respond(&[]),
         };
     }
-    if let Some(container) = reverse_address(name).and_then(|ip| networks.iter().find_map(|one| one.name_of(ip))) {
-        return respond(matches!(query.kind, PTR | ANY).then_some(Record::Name(container)).as_slice());
+    if let Some(ip) = reverse_address(name)
+        && let Some(container) = networks.iter().find_map(|network| network.name_of(ip))
+    {
+        return match query.kind {
+            PTR | ANY => respond(&[Record::Name(container)]),
+            _ => respond(&[]),
+        };
     }
 
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
@@ -55,7 +60,9 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
     let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
     let mut addresses = addresses.iter().filter(is_wanted).peekable();
     let mut records = Vec::new();
-    while let Some(nearest) = addresses.next().filter(|_| records.len() < query.too_many_addresses()) {
+    while records.len() < query.too_many_addresses()
+        && let Some(nearest) = addresses.next()
+    {
         let mut ips = vec![nearest.ip];
         while let Some(address) = addresses.next_if(|address| nearest.location.is_as_near_as(address.location)) {
             ips.push(address.ip);
@@ -77,7 +84,10 @@ fn reverse_address(name: &str) -> Option<IpAddr> {
     }
     let digits = name.strip_suffix(".ip6.arpa")?;
     let digits = digits.rsplit('.').map(|digit| (digit.len() == 1).then_some(digit)).collect::<Option<String>>()?;
-    let bits = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32)?;
+    if digits.len() != 32 {
+        return None;
+    }
+    let bits = u128::from_str_radix(&digits, 16).ok()?;
     Some(Ipv6Addr::from(bits).into())
 }
 

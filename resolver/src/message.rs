@@ -21,6 +21,13 @@ const RECORD: usize = 12;
 /// The length of an OPT record without options.
 const OPT_RECORD: usize = 11;
 
+// The offsets of the header's 16-bit fields (RFC 1035, section 4.1.1).
+const FLAGS: usize = 2;
+const QDCOUNT: usize = 4;
+const ANCOUNT: usize = 6;
+const NSCOUNT: usize = 8;
+const ARCOUNT: usize = 10;
+
 /// Bits of the flags in the header.
 const RESPONSE: u16 = 0x8000;
 const OPCODE: u16 = 0x7800;
@@ -116,9 +123,12 @@ pub(crate) struct Query {
 impl Query {
     /// Parses a message. Its size and its counts are checked first.
     pub(crate) fn parse(message: &[u8], transport: Transport) -> Result<Self, Invalid> {
-        let flags = read_u16(message, 2).filter(|flags| flags & RESPONSE == 0 && message.len() >= HEADER);
-        let flags = flags.ok_or(Invalid::NoQuery)?;
-        let query = has_plausible_counts(message, flags).then(|| Self::parse_question(message, transport)).flatten();
+        let flags = read_u16(message, FLAGS).ok_or(Invalid::NoQuery)?;
+        if flags & RESPONSE != 0 || message.len() < HEADER {
+            return Err(Invalid::NoQuery);
+        }
+
+        let query = if has_plausible_counts(message, flags) { Self::parse_question(message, transport) } else { None };
         match query {
             None => Err(Invalid::Rejected(start_response(message, Rcode::FORMERR, 0))),
             Some(query) if query.edns.is_some_and(|edns| edns.version != 0) => {
@@ -130,12 +140,15 @@ impl Query {
 
     fn parse_question(message: &[u8], transport: Transport) -> Option<Self> {
         let (name, name_end) = read_name(message)?;
-        let (kind, class) = (read_u16(message, name_end)?, read_u16(message, name_end + 2)?);
+        let kind = read_u16(message, name_end)?;
+        let class = read_u16(message, name_end + 2)?;
         let question_end = name_end + 4;
 
+        let has_only_additional_records = message[ANCOUNT..ARCOUNT] == [0; 4] && message[ARCOUNT..HEADER] != [0; 2];
         let edns = match message[question_end..] {
+            // An OPT record: root name, type, UDP size, extended RCODE, version, flags, data length.
             [0, 0, kind, high, low, _, version, flags, _, _, _, ..]
-                if u16::from(kind) == OPT && message[6..10] == [0; 4] && message[10..HEADER] != [0; 2] =>
+                if u16::from(kind) == OPT && has_only_additional_records =>
             {
                 Some(Edns { udp_size: u16::from_be_bytes([high, low]), version, dnssec_ok: flags & 0x80 })
             }
@@ -146,7 +159,7 @@ impl Query {
 
     /// Whether it asks for records of the class IN. Other messages, like updates, concern no container.
     pub(crate) fn is_standard(&self) -> bool {
-        read_u16(&self.message, 2).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
+        read_u16(&self.message, FLAGS).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
     }
 
     /// The id that the client has chosen.
@@ -188,15 +201,16 @@ impl Query {
             write_record(&mut response, record);
             if response.len() > room {
                 response.truncate(before);
-                response[2] |= TRUNCATED.to_be_bytes()[0];
+                response[FLAGS] |= TRUNCATED.to_be_bytes()[0];
                 break;
             }
             count += 1;
         }
-        response[6..8].copy_from_slice(&count.to_be_bytes());
+        response[ANCOUNT..NSCOUNT].copy_from_slice(&count.to_be_bytes());
 
         if let Some(edns) = self.edns {
-            response[11] = 1;
+            // Append an OPT record as the only additional record. It carries the upper bits of the RCODE.
+            response[ARCOUNT + 1] = 1;
             response.push(0);
             response.extend([OPT.to_be_bytes(), LONG_UDP.to_be_bytes()].as_flattened());
             response.extend([rcode.0 >> 4, 0, edns.dnssec_ok, 0, 0, 0]);
@@ -207,15 +221,15 @@ impl Query {
     /// Converts a message of an upstream server, to which the query was sent with `id`, into the response for the
     /// client. `None` if it is not the response to this query.
     pub(crate) fn accept_response(&self, id: [u8; 2], mut message: Vec<u8>) -> Option<Vec<u8>> {
-        let flags = read_u16(&message, 2)?;
+        let flags = read_u16(&message, FLAGS)?;
         if message.len() < HEADER || message[..2] != id || flags & RESPONSE == 0 {
             return None;
         }
 
         let name_end = self.question_end - 4;
-        let is_for_question = match read_u16(&message, 4)? {
+        let is_for_question = match read_u16(&message, QDCOUNT)? {
             // Some servers send only the header with an error, with the bit TC, or for an update.
-            0 => message[6..8] == [0; 2],
+            0 => message[ANCOUNT..NSCOUNT] == [0; 2],
             1 => {
                 message.get(HEADER..name_end)?.eq_ignore_ascii_case(&self.message[HEADER..name_end])
                     && message.get(name_end..self.question_end)? == &self.message[name_end..self.question_end]
@@ -229,7 +243,8 @@ impl Query {
 
 /// Whether a message has the size and the numbers of records of a query.
 fn has_plausible_counts(message: &[u8], flags: u16) -> bool {
-    let [questions, answers, authorities, additionals] = [4, 6, 8, 10].map(|at| read_u16(message, at).unwrap_or(0));
+    let [questions, answers, authorities, additionals] =
+        [QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT].map(|at| read_u16(message, at).unwrap_or(0));
     // A zone transfer has a SOA record, and any query may have OPT and TSIG. Updates have more records.
     let has_few_records = answers == 0 && authorities <= 1 && additionals <= 2;
     message.len() <= MAX_QUERY && questions == 1 && (has_few_records || flags & OPCODE != 0)
@@ -263,7 +278,7 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
 
 /// The header of the response to a message that has a header.
 fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
-    let repeated = read_u16(query, 2).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
+    let repeated = read_u16(query, FLAGS).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
     let authority = if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) { AUTHORITATIVE } else { 0 };
     let flags = RESPONSE | RECURSION_AVAILABLE | repeated | authority | u16::from(rcode.0 & 15);
 

@@ -70,7 +70,8 @@ impl Network {
 
     /// Replaces the containers of one file, which has a line for each. Only the lines that differ are parsed.
     pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
-        let (old, new): (HashSet<&str>, HashSet<&str>) = (old.lines().collect(), new.lines().collect());
+        let old: HashSet<&str> = old.lines().collect();
+        let new: HashSet<&str> = new.lines().collect();
         old.difference(&new).for_each(|line| self.change_container(Change::Remove, line));
         new.difference(&old).for_each(|line| self.change_container(Change::Add, line));
     }
@@ -79,9 +80,10 @@ impl Network {
         let container = Container::parse(line);
         let location = if container.is_local { Location::ThisHost } else { Location::OtherHost(container.round_trip) };
         // The name of a network can be one that DNS cannot have.
-        let first =
-            container.names.first().into_iter().flat_map(|name| [format!("{name}.{}", self.name), name.clone()]);
-        let reverse_name = first.into_iter().find(|name| is_domain_name(name));
+        let reverse_name = container.names.first().and_then(|name| {
+            let candidates = [format!("{name}.{}", self.name), name.clone()];
+            candidates.into_iter().find(|candidate| is_domain_name(candidate))
+        });
 
         for &ip in &container.addresses {
             for name in &container.names {
@@ -96,14 +98,21 @@ impl Network {
     /// Docker answers alone for a name that it knows on its own host. It does not know `tasks.NAME`, by which Swarm
     /// lists the containers of all hosts.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
-        // Names below an alias like `example.com` are for the upstream servers.
-        let service = || name.strip_prefix("tasks.").filter(|service| !self.is_public_alias(service));
-        self.resolve_container(name).or_else(|| self.resolve_container(service()?))
+        if let Some(addresses) = self.resolve_container(name) {
+            return Some(addresses);
+        }
+
+        let service = name.strip_prefix("tasks.")?;
+        // Subdomains of an alias like `example.com` are left to the upstream servers.
+        if self.is_public_alias(service) { None } else { self.resolve_container(service) }
     }
 
     fn resolve_container(&self, name: &str) -> Option<&[Address]> {
-        let short = || name.strip_suffix(&self.name)?.strip_suffix('.');
-        self.names.get(name).or_else(|| self.names.get(short()?)).map(Vec::as_slice)
+        if let Some(addresses) = self.names.get(name) {
+            return Some(addresses);
+        }
+        let short_name = name.strip_suffix(&self.name)?.strip_suffix('.')?;
+        self.names.get(short_name).map(Vec::as_slice)
     }
 
     /// Whether the name of a container may also exist outside of the network, like the alias `example.com`.

@@ -96,19 +96,20 @@ impl Networks {
 
     /// The network with this file name. `None` if it has no containers on this host.
     pub(crate) fn get(&self, name: &str) -> Option<Rc<Network>> {
-        let (mut all, start) = (self.watched.borrow_mut(), Instant::now());
-        if let Some(watched) = all.get(name).filter(|watched| watched.fresh_until.is_some_and(|end| start < end)) {
+        let mut by_name = self.watched.borrow_mut();
+        let start = Instant::now();
+        if let Some(watched) = by_name.get(name).filter(|watched| watched.fresh_until.is_some_and(|end| start < end)) {
             return Some(Rc::clone(&watched.network));
         }
 
-        let mut watched = all.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
+        let mut watched = by_name.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
         watched.refresh_local(&self.directory, name)?;
         watched.refresh_hosts(&self.directory.hosts_of(name));
         let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         watched.fresh_until = Some(Instant::now() + pause);
 
         let network = Rc::clone(&watched.network);
-        all.insert(name.to_owned(), watched);
+        by_name.insert(name.to_owned(), watched);
         Some(network)
     }
 
@@ -123,15 +124,19 @@ impl Networks {
 
 impl WatchedNetwork {
     fn new(name: &str) -> Self {
-        let (network, local) = (Rc::new(Network::new(name)), IndexedFile::default());
+        let network = Rc::new(Network::new(name));
+        let local = IndexedFile::default();
         Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
     }
 
     /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
-        let mut paths = directory.network_paths(name).into_iter().zip([false, true]);
-        let (version, path, internal) =
-            paths.find_map(|(path, internal)| Some((Version::of(&path)?, path, internal)))?;
+        let [regular_path, internal_path] = directory.network_paths(name);
+        let regular_version = Version::of(&regular_path);
+        let internal = regular_version.is_none();
+        let path = if internal { internal_path } else { regular_path };
+        let version = regular_version.or_else(|| Version::of(&path))?;
+
         // After a plugin's request, even a change with the same time stamp must be visible.
         let may_be_hidden = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_be_hidden {
@@ -144,8 +149,10 @@ impl WatchedNetwork {
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
-        (network.servers, network.forward) = (settings.servers, settings.forward);
-        (network.internal, network.domain) = (internal, domain.filter(|domain| !domain.is_empty()));
+        network.servers = settings.servers;
+        network.forward = settings.forward;
+        network.internal = internal;
+        network.domain = domain.filter(|domain| !domain.is_empty());
         network.replace_containers(&self.local.lines, lines);
         self.local = IndexedFile { version: Some(version), lines: lines.to_owned() };
         Some(())

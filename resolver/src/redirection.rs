@@ -57,11 +57,13 @@ impl Redirection {
 
     /// The socket for each address. `None` if the method needs more than there are ports.
     fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
-        let mut ports = [PORTS.rev(), PORTS.rev()];
+        let mut v4_ports = PORTS.rev();
+        let mut v6_ports = PORTS.rev();
         let gateways = self.gateways.iter().copied().filter(|gateway| *gateway != self.resolver());
         let target = |address: IpAddr| {
             let port = match method {
-                DnsMethod::Stateless => ports[usize::from(address.is_ipv6())].next()?,
+                DnsMethod::Stateless if address.is_ipv6() => v6_ports.next()?,
+                DnsMethod::Stateless => v4_ports.next()?,
                 DnsMethod::Nat => REDIRECTED_PORT,
             };
             let ip = if address.is_ipv6() { IpAddr::from(Ipv6Addr::LOCALHOST) } else { RESOLVER.into() };
@@ -81,10 +83,12 @@ impl Redirection {
         if self.is_beside_other_resolver {
             add_route(path)?;
         }
-        let (sandbox, none) = (open(path)?, OpenSockets::new());
-        let (open, needs_nat) = (previous.map_or(&none, |(_, open)| open), sandbox.is_in_user_namespace());
+        let sandbox = open(path)?;
+        let no_sockets = OpenSockets::new();
+        let open = previous.map_or(&no_sockets, |(_, open)| open);
+        let preferred = if sandbox.is_in_user_namespace() { DnsMethod::Nat } else { DnsMethod::Stateless };
         let mut install =
-            || sandbox.run(|| self.install_here(open, needs_nat, inherited)).map_err(|error| error.to_string());
+            || sandbox.run(|| self.install_here(open, preferred, inherited)).map_err(|error| error.to_string());
 
         let mut installed = install()?;
         if installed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
@@ -104,7 +108,12 @@ impl Redirection {
 
     /// Opens the sockets and installs the rules in the network namespace of this thread, by the first method that
     /// works.
-    fn install_here(&self, open: &OpenSockets, needs_nat: bool, inherited: &mut Inherited) -> io::Result<Installed> {
+    fn install_here(
+        &self,
+        open: &OpenSockets,
+        preferred: DnsMethod,
+        inherited: &mut Inherited,
+    ) -> io::Result<Installed> {
         let mut opened = BTreeMap::new();
         let mut bind = |address: SocketAddr| -> io::Result<()> {
             if !open.contains(&address) && !opened.contains_key(&address) {
@@ -117,21 +126,9 @@ impl Redirection {
 
         let redirected = DnsRedirection::open().and_then(|mut rules| {
             let previous = rules.method();
-            // NAT stays where it is, because the sandbox has tracked the queries.
-            let stateless =
-                self.targets(DnsMethod::Stateless).filter(|_| !needs_nat && previous != Some(DnsMethod::Nat));
-            let stateless = stateless.filter(|targets| {
-                targets.values().all(|socket| bind(*socket).is_ok()) && rules.set(DnsMethod::Stateless, targets).is_ok()
-            });
-            let targets = stateless.map_or_else(
-                || {
-                    let targets = self.targets(DnsMethod::Nat).unwrap_or_default();
-                    // Without IPv6, no query arrives there.
-                    targets.values().for_each(|socket| drop(bind(*socket)));
-                    rules.set(DnsMethod::Nat, &targets).map(|()| targets)
-                },
-                Ok,
-            );
+            // A sandbox that uses NAT keeps it, because conntrack already has entries for its queries.
+            let method = if previous == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
+            let targets = self.set_rules(&mut rules, method, &mut bind);
             if previous.is_some() {
                 close_in_background(rules);
             }
@@ -145,10 +142,38 @@ impl Redirection {
             Err(_) if self.is_beside_other_resolver => BTreeSet::new(),
             // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all
             // addresses.
-            Err(_) => bind((RESOLVER, PORT).into()).map(|()| BTreeSet::from([(RESOLVER, PORT).into()]))?,
+            Err(_) => {
+                let address = SocketAddr::from((RESOLVER, PORT));
+                bind(address)?;
+                BTreeSet::from([address])
+            }
         };
         opened.retain(|address, _| needed.contains(address));
         Ok(Installed { needed, opened, is_redirected: redirected.is_ok() })
+    }
+
+    /// Opens the target sockets with `bind`, and installs the rules. Falls back to NAT if stateless rules fail.
+    fn set_rules(
+        &self,
+        rules: &mut DnsRedirection,
+        method: DnsMethod,
+        bind: &mut impl FnMut(SocketAddr) -> io::Result<()>,
+    ) -> Result<DnsTargets, KernelError> {
+        if method == DnsMethod::Stateless
+            && let Some(targets) = self.targets(DnsMethod::Stateless)
+            && targets.values().all(|socket| bind(*socket).is_ok())
+            && rules.set(DnsMethod::Stateless, &targets).is_ok()
+        {
+            return Ok(targets);
+        }
+
+        let targets = self.targets(DnsMethod::Nat).unwrap_or_default();
+        for socket in targets.values() {
+            // Ignore errors: `::1` cannot be bound in a sandbox without IPv6, which sends no IPv6 queries either.
+            let _ = bind(*socket);
+        }
+        rules.set(DnsMethod::Nat, &targets)?;
+        Ok(targets)
     }
 
     /// Deletes the rules and the route.

@@ -60,7 +60,8 @@ impl Sandboxes {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
         let upstream = Rc::default();
         let gateways = Gateways::new(&networks, &upstream);
-        let (attachments, open) = (HashMap::new(), HashMap::new());
+        let attachments = HashMap::new();
+        let open = HashMap::new();
         Self { directory, networks, upstream, attachments, open, gateways, inherited, caught_up: None }
     }
 
@@ -118,7 +119,9 @@ impl Sandboxes {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let known = self.attachments.remove(tag);
         // If only the file has changed, the sockets stay: their ports would not be free at once.
-        if let Some(known) = known.filter(|known| file.as_ref().is_none_or(|file| !file.has_same_netns(known))) {
+        if let Some(known) = known
+            && file.as_ref().is_none_or(|file| !file.has_same_netns(&known))
+        {
             self.update_sandbox(&known, peer)?;
         }
         let Some(file) = file else { return Ok(()) };
@@ -150,11 +153,14 @@ impl Sandboxes {
         networks.dedup();
         if networks.is_empty() {
             // The sandbox goes on without networks, or is deleted now.
-            let closed = self.open.remove(&file.inode).filter(|closed| closed.is_redirected);
-            return match closed.and_then(|closed| Some((find(file, peer)?, closed.redirection))) {
-                Some((path, redirection)) => redirection.remove(&path),
-                None => Ok(()),
-            };
+            if let Some(closed) = self.open.remove(&file.inode)
+                && closed.is_redirected
+                && let Some(path) = find(file, peer)
+            {
+                drop(closed.listeners);
+                closed.redirection.remove(&path)?;
+            }
+            return Ok(());
         }
 
         let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
@@ -168,7 +174,8 @@ impl Sandboxes {
             // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
             if open.is_redirected {
                 let sockets = open.listeners.keys().copied().collect();
-                open.listen(redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?)?;
+                let installed = redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?;
+                open.listen(installed)?;
             }
             open.redirection = redirection;
             return Ok(());
@@ -247,9 +254,17 @@ impl OpenSandbox {
         inherited: &mut Inherited,
     ) -> Result<Self, String> {
         let installed = redirection.install(path, None, inherited)?;
-        let (file, is_visible, listeners) = (file.clone(), file.is_at(&file.path), BTreeMap::new());
-        let mut open = Self { file, is_visible, abandoned: 0, handler, listeners, redirection, is_redirected: false };
-        open.listen(installed).map(|()| open)
+        let mut open = Self {
+            file: file.clone(),
+            is_visible: file.is_at(&file.path),
+            abandoned: 0,
+            handler,
+            listeners: BTreeMap::new(),
+            redirection,
+            is_redirected: false,
+        };
+        open.listen(installed)?;
+        Ok(open)
     }
 
     /// Answers at the sockets that are needed, and closes the others.

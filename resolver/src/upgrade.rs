@@ -45,7 +45,7 @@ fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
     let stream = UnixStream::connect(directory.socket()).ok()?;
     let process = RunningProcess::open(socket::peer(&stream)?, &[]);
     let response = socket::ask(&stream, "version", Framing::Shutdown, RESPONSE_TIMEOUT).ok()?;
-    process.filter(|_| response.starts_with(UNKNOWN_REQUEST))
+    if response.starts_with(UNKNOWN_REQUEST) { process } else { None }
 }
 
 /// Answers the queries that wait in the sockets that 22bfaad had at port 53 of a gateway, and then closes these.

@@ -85,7 +85,8 @@ impl Upstream {
 
     /// Prepares the exchange of a query with a server.
     pub(crate) fn exchange(self: &Rc<Self>, query: &Rc<Query>, server: SocketAddr, origin: Origin) -> Exchange {
-        let (upstream, query) = (Rc::clone(self), Rc::clone(query));
+        let upstream = Rc::clone(self);
+        let query = Rc::clone(query);
         Box::pin(async move {
             let socket = origin.connect(server, query.transport)?;
             match query.transport {
