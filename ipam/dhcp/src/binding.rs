@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use cni::{AddResult, Dns, Ip, Route};
 use ipnet::{IpNet, Ipv4Net};
 use model::is_domain_name;
+use nix::libc::RT_SCOPE_LINK;
 
 use crate::message::{
     CLASSLESS_ROUTES, DOMAIN_NAME, LEASE_TIME, NAME_SERVERS, Options, REBINDING_TIME, RENEWAL_TIME, ROUTERS,
@@ -15,8 +16,6 @@ use crate::message::{
 const DEFAULT_DURATION: i64 = 3600;
 /// The shortest time between two renewals, in seconds, whatever the server says.
 const MIN_RENEWAL: i64 = 2;
-/// `RT_SCOPE_LINK`
-const SCOPE_LINK: u8 = 253;
 
 /// An address with its options ("binding" in RFC 2131).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +28,9 @@ impl Binding {
     /// The binding that an interface with this address and gateway must have had.
     pub(crate) fn assumed(net: Ipv4Net, gateway: Option<Ipv4Addr>) -> Self {
         let mut options = Options::from([(SUBNET_MASK, net.netmask().octets().to_vec())]);
-        options.extend(gateway.map(|gateway| (ROUTERS, gateway.octets().to_vec())));
+        if let Some(gateway) = gateway {
+            options.insert(ROUTERS, gateway.octets().to_vec());
+        }
         Self { address: net.addr(), options }
     }
 
@@ -85,7 +86,7 @@ impl Binding {
 
     /// Whether an interface has the same address and routes with both bindings.
     pub(crate) fn configures_like(&self, other: &Self) -> bool {
-        (self.net(), self.gateway(), self.routes()) == (other.net(), other.gateway(), other.routes())
+        self.net() == other.net() && self.gateway() == other.gateway() && self.routes() == other.routes()
     }
 
     /// The result of ADD. `priority` is the metric of the routes.
@@ -118,7 +119,9 @@ impl Binding {
         let pairs = self.value(STATIC_ROUTES).chunks_exact(8).map(|pair| addresses(pair).collect::<Vec<_>>());
         let mut routes: Vec<Route> =
             pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
-        routes.extend(self.gateway().map(|gateway| Route::new(Ipv4Net::default().into(), Some(gateway))));
+        if let Some(gateway) = self.gateway() {
+            routes.push(Route::new(Ipv4Net::default().into(), Some(gateway)));
+        }
         routes
     }
 }
@@ -139,7 +142,7 @@ fn parse_classless_routes(mut value: &[u8]) -> Vec<Route> {
         let Ok(net) = Ipv4Net::new(destination.into(), length) else { break };
         let gateway = Some(IpAddr::from(router)).filter(|router| !router.is_unspecified());
         // Without a router, the destination is on the link.
-        let scope = gateway.is_none().then_some(SCOPE_LINK);
+        let scope = gateway.is_none().then_some(RT_SCOPE_LINK);
         let route = Route { scope, ..Route::new(net.trunc().into(), gateway) };
         if !routes.contains(&route) {
             routes.push(route);
@@ -185,7 +188,7 @@ mod tests {
     fn routes(options: &[(u8, &[u8])]) -> Vec<String> {
         let text = |route: Route| match (route.gw, route.scope) {
             (Some(gateway), None) => format!("{} via {gateway}", route.dst),
-            (None, Some(SCOPE_LINK)) => format!("{} on the link", route.dst),
+            (None, Some(RT_SCOPE_LINK)) => format!("{} on the link", route.dst),
             other => panic!("{other:?}"),
         };
         binding(options).routes().into_iter().map(text).collect()

@@ -31,12 +31,19 @@ pub(crate) struct Limits {
     pub(crate) total: Duration,
 }
 
+/// The addresses of a DHCP server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Server {
+    pub(crate) ip: Ipv4Addr,
+    /// The destination MAC address of packets for the server. It may belong to a relay.
+    pub(crate) mac: Mac,
+}
+
 /// A DHCPACK.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ack {
     pub(crate) binding: Binding,
-    /// The server, and the MAC address by which it is reached.
-    pub(crate) server: (Ipv4Addr, Mac),
+    pub(crate) server: Server,
     /// When the request was sent, by [`now`]. The lease begins then.
     pub(crate) since: i64,
 }
@@ -81,7 +88,9 @@ impl Client<'_> {
         let start = Instant::now();
         let end = start + limits.total;
         let mut discover = self.options.clone();
-        discover.extend(wanted.map(|address| (REQUESTED_ADDRESS, address.octets().to_vec())));
+        if let Some(address) = wanted {
+            discover.insert(REQUESTED_ADDRESS, address.octets().to_vec());
+        }
 
         let mut pause = Duration::from_secs(1);
         let mut failure = io::ErrorKind::TimedOut;
@@ -100,7 +109,7 @@ impl Client<'_> {
             options.insert(SERVER, server.octets().to_vec());
             let request = self.message(Kind::Request, start, &options);
             let until = (Instant::now() + limits.answer).min(end);
-            match self.request(&request, (server, BROADCAST), Audience::Server, until)? {
+            match self.request(&request, Server { ip: server, mac: BROADCAST }, Audience::Server, until)? {
                 Answer::Accepted(ack) => return Ok(ack),
                 Answer::Refused => failure = io::ErrorKind::ConnectionRefused,
                 Answer::None => {}
@@ -115,25 +124,27 @@ impl Client<'_> {
     pub(crate) fn renew(
         &self,
         address: Ipv4Addr,
-        server: (Ipv4Addr, Mac),
+        server: Server,
         audience: Audience,
         timeout: Duration,
     ) -> io::Result<Answer> {
         let start = Instant::now();
-        let (to, mac) = if audience == Audience::Server { (Some(server.0), server.1) } else { (None, BROADCAST) };
+        let is_unicast = audience == Audience::Server;
+        let to = is_unicast.then_some(server.ip);
+        let mac = if is_unicast { server.mac } else { BROADCAST };
         let request = ClientMessage { address: Some(address), to, ..self.message(Kind::Request, start, self.options) };
-        Ok(match self.request(&request, (server.0, mac), audience, start + timeout)? {
+        Ok(match self.request(&request, Server { mac, ..server }, audience, start + timeout)? {
             Answer::Accepted(ack) if ack.binding.address != address => Answer::Refused,
             answer => answer,
         })
     }
 
     /// Gives an address back. The server does not answer.
-    pub(crate) fn release(&self, address: Ipv4Addr, server: (Ipv4Addr, Mac)) -> io::Result<()> {
+    pub(crate) fn release(&self, address: Ipv4Addr, server: Server) -> io::Result<()> {
         let mut options = self.options.clone();
-        options.insert(SERVER, server.0.octets().to_vec());
+        options.insert(SERVER, server.ip.octets().to_vec());
         let message = self.message(Kind::Release, Instant::now(), &options);
-        self.send(&ClientMessage { address: Some(address), to: Some(server.0), ..message }, server.1)
+        self.send(&ClientMessage { address: Some(address), to: Some(server.ip), ..message }, server.mac)
     }
 
     fn message<'a>(&self, kind: Kind, start: Instant, options: &'a Options) -> ClientMessage<'a> {
@@ -151,28 +162,28 @@ impl Client<'_> {
     fn request(
         &self,
         message: &ClientMessage<'_>,
-        (server, to): (Ipv4Addr, Mac),
+        server: Server,
         audience: Audience,
         end: Instant,
     ) -> io::Result<Answer> {
         let is_answer = |answer: &ServerMessage| match answer.kind {
-            Kind::Nak => answer.server().unwrap_or(answer.sender) == server,
+            Kind::Nak => answer.server().unwrap_or(answer.sender) == server.ip,
             Kind::Ack if answer.address.is_unspecified() => false,
             Kind::Ack if audience == Audience::All && message.address == Some(answer.address) => true,
-            Kind::Ack => answer.server().is_none_or(|other| other == server),
+            Kind::Ack => answer.server().is_none_or(|other| other == server.ip),
             _ => false,
         };
 
         let since = now();
         while Instant::now() < end {
-            self.send(message, to)?;
+            self.send(message, server.mac)?;
             let Some((answer, mac)) = self.wait((Instant::now() + REQUEST_PAUSE).min(end), is_answer)? else {
                 continue;
             };
             if answer.kind == Kind::Nak {
                 return Ok(Answer::Refused);
             }
-            let server = (answer.server().unwrap_or(server), mac);
+            let server = Server { ip: answer.server().unwrap_or(server.ip), mac };
             let binding = Binding { address: answer.address, options: answer.options };
             return Ok(Answer::Accepted(Ack { binding, server, since }));
         }

@@ -77,8 +77,10 @@ fn serve(arguments: Arguments) -> io::Result<()> {
 
 /// The first descriptor that systemd passes (`sd_listen_fds(3)`).
 fn systemd_listener() -> Option<i32> {
+    const SD_LISTEN_FDS_START: i32 = 3;
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
-    (number("LISTEN_PID") == Some(std::process::id()) && number("LISTEN_FDS")? > 0).then_some(3)
+    let has_socket = number("LISTEN_PID")? == std::process::id() && number("LISTEN_FDS")? > 0;
+    has_socket.then_some(SD_LISTEN_FDS_START)
 }
 
 /// Parses the arguments with the rules of Go: `-name value` or `-name=value`, with one or two dashes.
@@ -88,6 +90,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
     let started_by_plugin = system::daemon::is_started_on_demand();
     let settings = Settings { socket: default_socket(), host_prefix: String::new(), limits, started_by_plugin };
     let mut parsed = Arguments { settings, pid_file: None, listener: None };
+
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let name = argument.strip_prefix('-').ok_or_else(|| format!("unexpected argument {argument}"))?;
@@ -124,9 +127,9 @@ fn duration(text: &str) -> Option<Duration> {
     let mut total = Duration::ZERO;
     while !rest.is_empty() {
         let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
-        let (number, behind) = rest.split_at(digits);
-        let unit = behind.find(|character: char| character.is_ascii_digit()).unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(unit);
+        let (number, tail) = rest.split_at(digits);
+        let unit = tail.find(|character: char| character.is_ascii_digit()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit);
         let seconds = match unit {
             "ms" => 0.001,
             "s" => 1.0,
@@ -135,7 +138,7 @@ fn duration(text: &str) -> Option<Duration> {
             _ => return None,
         };
         total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        rest = behind;
+        rest = tail;
     }
     (!text.is_empty()).then_some(total)
 }

@@ -65,12 +65,16 @@ impl Conf {
             }
             options.insert(number, value.as_bytes().to_vec());
         }
-        let (mut wanted, mut with_default) = (Vec::new(), true);
+
+        let mut wanted = Vec::new();
+        let mut with_default = true;
         for entry in ipam.list("request")? {
             with_default &= !entry.flag("skipDefault")?;
             wanted.extend(option_number(&entry)?);
         }
-        wanted.extend(DEFAULT_OPTIONS.iter().filter(|_| with_default));
+        if with_default {
+            wanted.extend(DEFAULT_OPTIONS);
+        }
         // Classless routes must come before the routers (RFC 3442).
         wanted.sort_unstable_by_key(|&option| (option > SUBNET_MASK, option != CLASSLESS_ROUTES, option));
         wanted.dedup();

@@ -37,6 +37,15 @@ const FILES_PER_WORKER: rlim_t = 8;
 /// The most threads that work in the background.
 const MAX_WORKERS: rlim_t = 256;
 
+/// Which leases [`Daemon::schedule`] queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scan {
+    /// The leases whose renewal or retry is due.
+    Due,
+    /// The due leases, and the leases whose container has ended. This costs a stat(2) for each lease.
+    Sweep,
+}
+
 /// The daemon.
 pub(crate) struct Daemon {
     leases: Leases,
@@ -55,8 +64,13 @@ impl Daemon {
         // A half of the descriptors is for network namespaces, a quarter for workers, and the rest for requests.
         let files = raise_file_limit();
         let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
-        let (requests, queue, working) = Default::default();
-        Arc::new(Self { leases: Leases::open(settings, files / 2), requests, queue, working, max_workers })
+        Arc::new(Self {
+            leases: Leases::open(settings, files / 2),
+            requests: AtomicUsize::new(0),
+            queue: Mutex::default(),
+            working: Mutex::default(),
+            max_workers,
+        })
     }
 
     /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
@@ -70,7 +84,8 @@ impl Daemon {
         watch_binary(|binary| drop(UPGRADE.set(binary)));
 
         let socket_inode = inode(&self.leases.settings.socket);
-        let (mut next_tick, mut next_sweep) = (Instant::now(), Instant::now() + SWEEP_INTERVAL);
+        let mut next_tick = Instant::now();
+        let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
         loop {
             // A request that waits for a server is finished first. The new binary repeats the work in the background.
             if self.requests.load(Ordering::SeqCst) == 0
@@ -84,10 +99,10 @@ impl Daemon {
                 continue;
             }
             next_tick = Instant::now() + TICK;
-            let is_sweep = Instant::now() >= next_sweep;
-            self.schedule(is_sweep);
+            let scan = if Instant::now() >= next_sweep { Scan::Sweep } else { Scan::Due };
+            self.schedule(scan);
 
-            if is_sweep {
+            if scan == Scan::Sweep {
                 next_sweep = Instant::now() + SWEEP_INTERVAL;
                 match self.end_if_idle(listener, socket_inode) {
                     Ok(true) => return Ok(()),
@@ -125,10 +140,10 @@ impl Daemon {
 
     /// Queues the leases that are due, the longest waiting first, and starts threads for them. With `is_sweep`, also
     /// those whose container has ended.
-    fn schedule(self: &Arc<Self>, is_sweep: bool) {
+    fn schedule(self: &Arc<Self>, scan: Scan) {
         let now = now();
         let mut due = self.leases.select(|renewal| {
-            let has_ended = is_sweep && self.leases.settings.has_container_ended(&renewal.lease);
+            let has_ended = scan == Scan::Sweep && self.leases.settings.has_container_ended(&renewal.lease);
             let due = if has_ended { i64::MIN } else { renewal.due() };
             (due <= now).then(|| (due, renewal.lease.attachment.clone()))
         });
@@ -153,11 +168,14 @@ impl Daemon {
     }
 
     fn take_from_queue(&self) -> Option<Attachment> {
-        let (mut queue, mut working) = (locked(&self.queue), locked(&self.working));
+        let mut queue = locked(&self.queue);
+        let mut working = locked(&self.working);
         if working.len() >= self.max_workers {
             return None;
         }
-        queue.pop().inspect(|attachment| _ = working.insert(attachment.clone()))
+        let attachment = queue.pop()?;
+        working.insert(attachment.clone());
+        Some(attachment)
     }
 
     /// Runs a function in a thread of its own, because it waits for a server. Returns whether the thread has started.
@@ -177,13 +195,14 @@ impl Daemon {
         }
 
         let _lock = lock(socket)?;
-        let is_asked = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
+        let has_pending_connection =
+            poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
         // After the way back to the reference plugins, the path may be the socket of their daemon.
-        if !is_asked && inode(socket) == socket_inode {
+        if !has_pending_connection && inode(socket) == socket_inode {
             file::remove(socket)?;
             let _ = fs::remove_file(log_file(socket));
         }
-        Ok(!is_asked)
+        Ok(!has_pending_connection)
     }
 
     fn answer(&self, stream: &UnixStream) {

@@ -11,7 +11,7 @@ use system::log;
 
 use crate::binding::Binding;
 use crate::client::Client;
-use crate::lease::Former;
+use crate::lease::{Former, LinkIdentity};
 use crate::message::Options;
 use crate::routes::{TABLE_MAIN, Transition, is_of, is_same, is_subnet_route};
 
@@ -26,22 +26,28 @@ pub(crate) struct Interface {
 impl Interface {
     /// Finds an interface by its index, because it may be renamed. `known` is what [`Interface::identity`] has
     /// returned; without it, the name is used.
-    pub(crate) fn open(netns: &File, ifname: &str, known: Option<(u32, Mac)>) -> Result<Self, Error> {
+    pub(crate) fn open(netns: &File, ifname: &str, known: Option<LinkIdentity>) -> Result<Self, Error> {
         let path = format!("/proc/thread-self/fd/{}", netns.as_raw_fd());
         let sandbox = Sandbox::open(&path, false).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
         let mut linux = Linux::open(Some(sandbox))?;
 
-        let name = known.map_or_else(|| LinkName::Name(ifname.to_owned()), |(index, _)| LinkName::Index(index));
+        let name = match known {
+            Some(known) => LinkName::Index(known.index),
+            None => LinkName::Name(ifname.to_owned()),
+        };
         let link = linux.link(Netns::Sandbox, &name)?;
         let link = link.ok_or_else(|| Error::internal(format!("there is no interface {ifname} in the sandbox")))?;
         // KubeVirt renames the interface, and gives its MAC address to the virtual machine.
-        let mac = known.filter(|_| link.name != ifname).map(|(_, mac)| mac).or(link.mac).unwrap_or(Mac([0; 6]));
+        let mac = match known {
+            Some(known) if link.name != ifname => known.mac,
+            _ => link.mac.unwrap_or(Mac([0; 6])),
+        };
         Ok(Self { linux, link, mac })
     }
 
     /// The index, and the MAC address of the client.
-    pub(crate) const fn identity(&self) -> (u32, Mac) {
-        (self.link.index, self.mac)
+    pub(crate) const fn identity(&self) -> LinkIdentity {
+        LinkIdentity { index: self.link.index, mac: self.mac }
     }
 
     pub(crate) fn bring_up(&mut self) -> Result<(), Error> {
@@ -58,7 +64,8 @@ impl Interface {
     /// Reads what the interface has with this binding.
     pub(crate) fn read(&mut self, binding: &Binding) -> Result<Former, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
-        Ok(Former { binding: binding.clone(), routes: has_address.then(|| self.routes()).transpose()? })
+        let routes = if has_address { Some(self.routes()?) } else { None };
+        Ok(Former { binding: binding.clone(), routes })
     }
 
     /// Deletes the address of a binding, if the interface has it.

@@ -1,11 +1,10 @@
 //! A lease: the address that a DHCP server has given to an attachment for some time.
 
-use std::net::Ipv4Addr;
-
 use model::{Mac, OwnerTag, Route};
 use serde::{Deserialize, Serialize};
 
 use crate::binding::Binding;
+use crate::client::Server;
 use crate::clock::now;
 use crate::message::Options;
 
@@ -54,6 +53,14 @@ pub(crate) struct Former {
     pub(crate) routes: Option<Vec<Route>>,
 }
 
+/// Identifies a container's interface even after it was renamed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LinkIdentity {
+    pub(crate) index: u32,
+    /// The MAC address by which the DHCP server knows the client.
+    pub(crate) mac: Mac,
+}
+
 /// A lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
@@ -63,15 +70,14 @@ pub(crate) struct Lease {
     /// Inode of the network namespace: the path may be used again, for example that of a process.
     pub(crate) inode: u64,
     /// The index of the interface, and its MAC address at ADD. The files of 22bfaad do not have them.
-    pub(crate) link: Option<(u32, Mac)>,
+    pub(crate) link: Option<LinkIdentity>,
     /// The metric of the routes.
     pub(crate) priority: u32,
     /// What the client sends with each message.
     pub(crate) sent: Options,
     pub(crate) state: State,
     pub(crate) binding: Binding,
-    /// The server, and the MAC address by which it is reached.
-    pub(crate) server: (Ipv4Addr, Mac),
+    pub(crate) server: Server,
     /// When the server gave or extended it, by [`now`].
     pub(crate) since: i64,
     /// Whether the address or the routes are not those of ADD any more.

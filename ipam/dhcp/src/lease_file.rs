@@ -8,9 +8,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
 use crate::binding::Binding;
+use crate::client::Server;
 use crate::clock::{boot_time, now};
 use crate::hex_options;
-use crate::lease::{Attachment, Former, Lease, State};
+use crate::lease::{Attachment, Former, Lease, LinkIdentity, State};
 use crate::message::Options;
 
 /// A [`Lease`] in its file.
@@ -92,15 +93,15 @@ impl Lease {
             ifname: lease.attachment.ifname,
             netns: lease.netns,
             inode: lease.inode,
-            link: lease.link.map(|(index, _)| index),
-            mac: lease.link.map(|(_, mac)| mac.to_string()),
+            link: lease.link.map(|link| link.index),
+            mac: lease.link.map(|link| link.mac.to_string()),
             priority: lease.priority,
             sent: lease.sent,
             state: lease.state,
             address: lease.binding.address,
             received: lease.binding.options,
-            server: lease.server.0,
-            server_mac: lease.server.1.to_string(),
+            server: lease.server.ip,
+            server_mac: lease.server.mac.to_string(),
             since: u64::try_from(boot_time() + lease.since).unwrap_or_default(),
             since_boot: u64::try_from(lease.since).ok(),
             changed: lease.has_changed,
@@ -118,17 +119,18 @@ impl Lease {
         let parse_mac = |mac: &str| mac.parse::<Mac>().map_err(serde_json::Error::custom);
         let signed = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
         let since = file.since_boot.map_or_else(|| signed(file.since).saturating_sub(boot_time()), signed);
+        let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 
         Ok(Self {
             attachment: Attachment { network: file.network, container: file.container, ifname: file.ifname },
             netns: file.netns,
             inode: file.inode,
-            link: file.link.zip(file.mac.as_deref().map(parse_mac).transpose()?),
+            link: file.link.zip(mac).map(|(index, mac)| LinkIdentity { index, mac }),
             priority: file.priority,
             sent: file.sent,
             state: file.state,
             binding: Binding { address: file.address, options: file.received },
-            server: (file.server, parse_mac(&file.server_mac)?),
+            server: Server { ip: file.server, mac: parse_mac(&file.server_mac)? },
             since: since.min(now()),
             has_changed: file.changed,
             former: file.former.map(|SavedFormer { address, received, routes }| Former {
@@ -190,7 +192,7 @@ mod tests {
         };
         for routes in [None, Some(Vec::new()), Some(vec![route])] {
             let former = Some(Former { binding: released.binding.clone(), routes });
-            let link = Some((2, Mac([2, 0, 0, 0, 0, 7])));
+            let link = Some(LinkIdentity { index: 2, mac: Mac([2, 0, 0, 0, 0, 7]) });
             let lease = Lease { link, state: State::Ended, since: 1, has_changed: true, former, ..released.clone() };
             let file = with_number(&lease.to_json().unwrap(), "since", 5);
             assert_eq!(Lease::parse(file.as_bytes()).unwrap(), lease);

@@ -13,10 +13,10 @@ use nix::sys::resource::rlim_t;
 use system::log;
 
 use crate::binding::Binding;
-use crate::client::{Ack, explain};
+use crate::client::{Ack, Server, explain};
 use crate::clock::now;
 use crate::interface::Interface;
-use crate::lease::{Attachment, Lease, State};
+use crate::lease::{Attachment, Lease, LinkIdentity, State};
 use crate::message::{CLIENT_ID, Options};
 use crate::protocol::{LeaseRequest, RepairRequest, ValidAttachment};
 use crate::renewal::Renewal;
@@ -154,7 +154,8 @@ impl Leases {
     }
 
     fn open_target(&self, request: &LeaseRequest) -> Result<Target, Error> {
-        let (attachment, path) = (request.attachment.clone(), request.netns.clone());
+        let attachment = request.attachment.clone();
+        let path = request.netns.clone();
         let opened = self.settings.open_netns(&path);
         let (netns, inode) = opened
             .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
@@ -165,7 +166,8 @@ impl Leases {
     }
 
     fn acquire(&self, interface: Interface, target: &Target, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
-        let (client, limits) = (interface.into_client(&target.sent)?, self.settings.limits);
+        let client = interface.into_client(&target.sent)?;
+        let limits = self.settings.limits;
         let ack = client.acquire(wanted, limits).map_err(|error| explain(&error, &target.attachment.ifname, limits))?;
         if !ack.binding.has_subnet() {
             let _ = client.release(ack.binding.address, ack.server);
@@ -175,8 +177,9 @@ impl Leases {
         Ok(ack)
     }
 
-    fn new_renewal(&self, target: Target, link: (u32, Mac), state: State, ack: Ack) -> Renewal {
-        let (Target { attachment, path, netns, inode, sent, priority }, Ack { binding, server, since }) = (target, ack);
+    fn new_renewal(&self, target: Target, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
+        let Target { attachment, path, netns, inode, sent, priority } = target;
+        let Ack { binding, server, since } = ack;
         let lease = Lease {
             attachment,
             netns: path,
@@ -215,11 +218,14 @@ impl Leases {
     /// REPAIR: asks for the address of a container whose lease is lost. With `wait`, it asks a server at once, also for
     /// a lease that has ended; otherwise that is done in the background.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
-        let (attachment, wait) = (&request.lease.attachment, request.wait);
-        if wait || self.get(attachment).is_none() {
+        let attachment = &request.lease.attachment;
+        if request.wait || self.get(attachment).is_none() {
             self.write(attachment, |slot| {
-                let mut renewal = slot.get().map_or_else(|| self.assume_lease(request), Ok)?;
-                if wait {
+                let mut renewal = match slot.get() {
+                    Some(renewal) => renewal,
+                    None => self.assume_lease(request)?,
+                };
+                if request.wait {
                     renewal.skip_pause();
                     renewal.advance(&self.settings, &slot.is_wanted);
                 }
@@ -241,7 +247,7 @@ impl Leases {
 
         let gateway = if let Some(IpAddr::V4(gateway)) = request.gateway { Some(gateway) } else { None };
         let binding = Binding::assumed(request.address, gateway);
-        let ack = Ack { binding, server: (Ipv4Addr::UNSPECIFIED, Mac([0; 6])), since: now() };
+        let ack = Ack { binding, server: Server { ip: Ipv4Addr::UNSPECIFIED, mac: Mac([0; 6]) }, since: now() };
         Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
     }
 
@@ -290,7 +296,8 @@ impl Leases {
 
     /// STATUS: fails if a container of the network cannot use its address.
     pub(crate) fn status(&self, network: &str) -> Result<(), Error> {
-        let problems = self.select(|renewal| renewal.problem().filter(|_| renewal.lease.attachment.network == network));
+        let problems =
+            self.select(|renewal| if renewal.lease.attachment.network == network { renewal.problem() } else { None });
         let Some(first) = problems.first() else { return Ok(()) };
         let details = format!("containers without a lease: {}", problems.len());
         Err(Error::new(Code::LimitedConnectivity, format!("dhcp: {first}")).with_details(details))

@@ -89,7 +89,11 @@ fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
 
 /// Fails if the address in the daemon's response is not among the `recorded` ones. That of 22bfaad names none.
 fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
-    let (Some(address), Some(first)) = (Node::root(response).ip("address")?, recorded.first()) else { return Ok(()) };
+    let Some(address) = Node::root(response).ip("address")? else {
+        // COMPAT(0.1.0): the daemon's response has no address.
+        return Ok(());
+    };
+    let Some(first) = recorded.first() else { return Ok(()) };
     if recorded.iter().any(|ip| ip.address.addr() == address) {
         return Ok(());
     }
@@ -105,7 +109,8 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
 #[must_use]
 pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
     let attachment = lease::Attachment { network: owner.network, container: owner.container, ifname: owner.ifname };
-    let lease = store::read(&store::path(&socket.map_or_else(default_socket, Into::into), &attachment)).ok()??;
+    let socket = socket.map_or_else(default_socket, Into::into);
+    let lease = store::read(&store::path(&socket, &attachment)).ok()??;
     lease.has_changed.then(|| lease.binding.result(lease.priority))
 }
 
@@ -130,7 +135,8 @@ impl Plugin for Dhcp {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
-        let (conf, socket) = (Conf::parse(request)?, socket(request)?);
+        let conf = Conf::parse(request)?;
+        let socket = socket(request)?;
         let add = DaemonRequest::Add(lease_request(request, &conf)?);
         let response = DaemonClient { socket: &socket, path: &request.path }.ask(&add)?;
         let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &response), Version::V1_1_0)?;
@@ -161,7 +167,9 @@ impl Plugin for Dhcp {
     /// Makes the daemon ask for the address in prevResult, if it has no valid lease. For `cnm repair --watch`, it does
     /// not wait for a server.
     fn repair(&self, request: &Request) -> Result<(), Error> {
-        let (conf, socket, recorded) = (Conf::parse(request)?, socket(request)?, recorded_addresses(request)?);
+        let conf = Conf::parse(request)?;
+        let socket = socket(request)?;
+        let recorded = recorded_addresses(request)?;
         let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
             return Err(Error::config("prevResult has no IPv4 address"));
         };

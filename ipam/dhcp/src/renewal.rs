@@ -41,8 +41,15 @@ impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
-        let (asking, applying) = Default::default();
-        Self { lease, netns: netns.map(Arc::new), ask_at, asking, apply_at: (!is_applied).then(now), applying }
+        let apply_at = if is_applied { None } else { Some(now()) };
+        Self {
+            lease,
+            netns: netns.map(Arc::new),
+            ask_at,
+            asking: Backoff::default(),
+            apply_at,
+            applying: Backoff::default(),
+        }
     }
 
     /// When [`Renewal::advance`] has something to do.
@@ -52,7 +59,9 @@ impl Renewal {
 
     /// Lets the next [`Renewal::advance`] try again what has failed, without the pause.
     pub(crate) fn skip_pause(&mut self) {
-        self.apply_at = self.apply_at.map(|_| now());
+        if self.apply_at.is_some() {
+            self.apply_at = Some(now());
+        }
         if !self.lease.is_valid() {
             self.ask_at = now();
         }
@@ -92,8 +101,10 @@ impl Renewal {
         }
 
         if self.apply_at.is_some_and(|apply_at| apply_at <= now()) {
-            let applied = self.apply(settings);
-            self.apply_at = applied.err().map(|error| self.applying.fail(&self.subject(), error.msg, max_pause));
+            self.apply_at = match self.apply(settings) {
+                Ok(()) => None,
+                Err(error) => Some(self.applying.fail(&self.subject(), error.msg, max_pause)),
+            };
             if self.apply_at.is_none() && self.applying.reset() {
                 log::info(format!("{}: the lease is applied and saved", self.subject()));
             }
@@ -124,10 +135,11 @@ impl Renewal {
 
     fn renew(&mut self, client: Client<'_>, settings: &Settings) -> Result<(), Error> {
         let lease = &self.lease;
-        let (address, end) = (lease.binding.address, lease.end());
-        let (audience, limit) =
-            if now() < lease.rebinding() { (Audience::Server, lease.rebinding()) } else { (Audience::All, end) };
-        let timeout = settings.limits.answer.min(Duration::from_secs((limit - now()).max(1).cast_unsigned()));
+        let address = lease.binding.address;
+        let end = lease.end();
+        let audience = if now() < lease.rebinding() { Audience::Server } else { Audience::All };
+        let deadline = if audience == Audience::Server { lease.rebinding() } else { end };
+        let timeout = settings.limits.answer.min(Duration::from_secs((deadline - now()).max(1).cast_unsigned()));
         let answer = client.renew(address, lease.server, audience, timeout);
         drop(client);
 
@@ -137,7 +149,8 @@ impl Renewal {
             Answer::None => {
                 let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
                 self.asking.fail(&self.subject(), reason, 0);
-                self.ask_at = (now() + ((limit - now()) / 2).max(MIN_RENEWAL_PAUSE)).min(limit);
+                let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
+                self.ask_at = (now() + pause).min(deadline);
             }
         }
         Ok(())
@@ -171,7 +184,9 @@ impl Renewal {
             self.lease.former = Some(self.open_interface(settings)?.read(&old)?);
         }
 
-        let (subject, net, had_failed) = (self.subject(), binding.net(), self.asking.reset());
+        let subject = self.subject();
+        let net = binding.net();
+        let had_failed = self.asking.reset();
         if net != old.net() {
             log::warn(format!("{subject}: the server has changed the address from {} to {net}", old.net()));
         } else if has_changed {
@@ -181,7 +196,10 @@ impl Renewal {
         }
 
         let lease = &mut self.lease;
-        (lease.state, lease.binding, lease.server, lease.since) = (State::Bound, binding, server, since);
+        lease.state = State::Bound;
+        lease.binding = binding;
+        lease.server = server;
+        lease.since = since;
         lease.has_changed |= has_changed;
         self.ask_at = lease.renewal().max(now() + 1);
         Ok(())
@@ -208,7 +226,8 @@ impl Renewal {
             return saved;
         }
 
-        let (from, to) = (&former.binding, &lease.binding);
+        let from = &former.binding;
+        let to = &lease.binding;
         let configured = interface.configure(former, to, lease.priority);
         let Attachment { network, container, ifname } = &lease.attachment;
         let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());

@@ -58,7 +58,7 @@ impl Transition<'_> {
                 let before = self.routes.iter().find(|route| (route.dst, route.table) == (dst, table));
                 let mut priority = before.map_or(self.priority, |route| route.priority);
                 if dst.prefix_len() == 0 && table == Some(TABLE_MAIN) {
-                    priority = self.default_metric(priority, before.is_none());
+                    priority = self.default_metric(before);
                 }
                 routes.push(Route { link: self.link, priority, table, scope, ..Route::new(dst, gw) });
             }
@@ -68,7 +68,9 @@ impl Transition<'_> {
 
     /// The metric of a default route, with which it takes no traffic from another network. Of routes with the same
     /// metric, the kernel uses the newest.
-    fn default_metric(&self, metric: u32, is_new: bool) -> u32 {
+    fn default_metric(&self, previous: Option<&Route>) -> u32 {
+        let is_new = previous.is_none();
+        let metric = previous.map_or(self.priority, |route| route.priority);
         if is_new && metric == 0 {
             return self.rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default();
         }

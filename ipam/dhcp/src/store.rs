@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni::Error;
 use system::file::{self, Access, Durability};
 use system::log;
 
@@ -21,7 +21,7 @@ pub(crate) fn path(socket: &Path, attachment: &Attachment) -> PathBuf {
 }
 
 fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
-    Error::new(Code::Io, format!("cannot {verb} the lease in {}: {error}", path.display()))
+    Error::io(&format!("{verb} the lease in"), path, error)
 }
 
 /// Reads a file. `None` if it does not exist.
@@ -36,16 +36,22 @@ pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
 /// Reads all leases. A damaged file is logged and stays, so that CHECK can name it; REPAIR replaces it.
 pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
     let directory = leases_directory(socket);
-    let names =
-        file::file_names(&directory).inspect_err(|error| log::warn(format!("{}: {error}", directory.display())));
+    let names = file::file_names(&directory).unwrap_or_else(|error| {
+        log::warn(Error::io("list the leases in", &directory, error));
+        Vec::new()
+    });
 
     let mut leases = Vec::new();
-    for path in names.unwrap_or_default().iter().map(|name| directory.join(name)) {
+    for path in names.iter().map(|name| directory.join(name)) {
         if path.extension().is_some_and(|extension| extension == TEMPORARY) {
             let _ = file::remove(&path);
             continue;
         }
-        leases.extend(read(&path).inspect_err(|error| log::warn(error)).unwrap_or_default());
+        match read(&path) {
+            Ok(Some(lease)) => leases.push(lease),
+            Ok(None) => {}
+            Err(error) => log::warn(error),
+        }
     }
     leases
 }
