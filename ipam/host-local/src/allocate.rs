@@ -19,6 +19,15 @@ const ATTEMPTS: usize = 4;
 /// How many addresses of the host a search skips. With a route like `local 10.0.0.0/8 dev lo`, the host has millions.
 const MAX_SKIPPED: usize = 1000;
 
+/// Where the next search for a free address begins after ADD has reserved a requested (static) address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NextSearch {
+    /// After the requested address, as in the reference plugin.
+    AfterRequested,
+    /// Where the search would have begun without the request.
+    Unchanged,
+}
+
 /// An address that ADD reserves.
 #[derive(PartialEq)]
 struct Allocation {
@@ -33,7 +42,7 @@ pub(crate) fn allocate<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
     requested: &[Address],
-    follows_requested: bool,
+    next_search: NextSearch,
     owner: &Owner,
 ) -> Result<Vec<Ip>, cni::Error> {
     let allocations = plan_allocations(sets, requested)?;
@@ -46,7 +55,7 @@ pub(crate) fn allocate<F: FileSystem>(
         let set = &sets[index];
         let result = match requested {
             Some((range, address)) => reserve_requested(store, set, range, address, owner).inspect(|_| {
-                if follows_requested && range.contains(address) {
+                if next_search == NextSearch::AfterRequested && range.contains(address) {
                     store.set_last_reserved(&store.last_reserved(index), address);
                 }
             }),
@@ -100,7 +109,8 @@ fn refuse_second_address<F: FileSystem>(
     });
     match in_sets.min_by_key(|(index, _)| *index) {
         Some((index, address)) => {
-            let (address, container) = (address.to_string(), owner.container.clone());
+            let address = address.to_string();
+            let container = owner.container.clone();
             Err(Error::InSet { index, source: Box::new(Error::Duplicate { address, container }) })
         }
         None => Ok(()),

@@ -53,7 +53,8 @@ impl Boot {
     /// Another id is not enough: LXC shows its processes an id of its own, but not those of the containers in it. They
     /// calculate the same time of the boot, and their clock does not go back.
     pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
-        ![0, self.id].contains(&id) && self.id != 0 && (!self.is_at(time) || wall_clock() < seen)
+        let has_other_id = id != 0 && self.id != 0 && id != self.id;
+        has_other_id && (!self.is_at(time) || wall_clock() < seen)
     }
 
     /// Files that were last modified before this time, in nanoseconds since 1970, were written before the boot.

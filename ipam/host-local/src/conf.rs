@@ -7,6 +7,7 @@ use cni::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, Version};
 
 use crate::OCCUPIED;
 use crate::address::Address;
+use crate::allocate::NextSearch;
 use crate::range::{RangeConf, RangeSet, overlapping};
 use crate::store::{FindHolder, Paths};
 
@@ -24,8 +25,7 @@ pub(crate) struct Conf {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The addresses that the runtime or the user requests. Each is listed once.
     pub(crate) requested: Vec<Address>,
-    /// Whether the search for a free address continues behind a requested one, as in the reference plugin.
-    pub(crate) follows_requested: bool,
+    pub(crate) next_search: NextSearch,
     /// Finds out who has an address of the subnets besides the containers.
     pub(crate) find_holder: FindHolder,
 }
@@ -42,6 +42,7 @@ impl Conf {
                 requested.push(address);
             }
         }
+
         let mut sets = Vec::new();
         if let Some(runtime) = &runtime {
             read_sets(&runtime.list("ipRanges")?, &mut sets)?;
@@ -61,7 +62,11 @@ impl Conf {
             routes: ipam.list("routes")?.iter().map(Route::parse).collect::<Result<_, _>>()?,
             resolv_conf: ipam.text("resolvConf")?.map(PathBuf::from),
             requested,
-            follows_requested: !request.conf().flag(KEEP_NEXT_ADDRESS)?,
+            next_search: if request.conf().flag(KEEP_NEXT_ADDRESS)? {
+                NextSearch::Unchanged
+            } else {
+                NextSearch::AfterRequested
+            },
             find_holder: if is_on_lan(&request.conf())? { plugin::find_holder } else { |_| Ok(None) },
         })
     }

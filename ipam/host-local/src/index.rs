@@ -71,7 +71,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
     /// Makes the index of a directory from the contents of its files.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest: i64) -> Self {
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
-        let (pages, built) = (BTreeMap::new(), wall_clock());
+        let pages = BTreeMap::new();
+        let built = wall_clock();
         let mut index =
             Self { files, file: None, pages, page_count, built, oldest, is_changed: true, is_damaged: false };
         // The last page is always written: it gives the file its length. Pages between that are not written are zeros.
@@ -147,7 +148,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
     /// The addresses that are reserved for a container. Another program may have overwritten their files since.
     pub(crate) fn find(&mut self, container: &str) -> Vec<Address> {
         let key = container_key(container);
-        self.page(key).iter().filter(|entry| entry[0] == key).map(|entry| Address(entry[1])).collect()
+        self.page(key).iter().filter(|[entry_key, _]| *entry_key == key).map(|[_, address]| Address(*address)).collect()
     }
 
     /// The first free address from `from` up to and including `to`.
@@ -222,7 +223,7 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
         *number = u128::from_le_bytes(*bytes);
     }
     let [entries @ .., last] = &page;
-    (last[1] == checksum(entries)).then(|| entries.iter().filter(|entry| entry[1] != 0).copied().collect())
+    (last[1] == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
 /// Writes the used entries of a page. It is an error if there are too many. The next process then makes a larger index.
@@ -230,7 +231,7 @@ fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entr
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
     let [places @ .., last] = &mut page;
     let mut places_left = places.iter_mut();
-    for entry in entries.iter().filter(|entry| entry[1] != 0) {
+    for entry in entries.iter().filter(|[_, value]| *value != 0) {
         *places_left.next().ok_or(io::ErrorKind::StorageFull)? = *entry;
     }
     last[1] = checksum(places);

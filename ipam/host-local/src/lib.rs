@@ -45,9 +45,7 @@ use crate::store::{Paths, Store};
 pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error> {
     let Some(paths) = Paths::new(Path::new(data_dir.unwrap_or(DATA_DIR)), network) else { return Ok(()) };
     let delete = |path: &Path, result: io::Result<()>| match result {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Error::new(Code::Io, format!("cannot delete {}: {error}", path.display())))
-        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     };
     delete(&paths.index, fs::remove_file(&paths.index))?;
@@ -131,7 +129,7 @@ impl Plugin for HostLocal {
             None => Dns::default(),
         };
         let owner = Owner::new(&request.container_id, &request.ifname);
-        let ips = allocate::allocate(&mut store.lock()?, &conf.sets, &conf.requested, conf.follows_requested, &owner)?;
+        let ips = allocate::allocate(&mut store.lock()?, &conf.sets, &conf.requested, conf.next_search, &owner)?;
         Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
     }
 
@@ -162,8 +160,8 @@ impl Plugin for HostLocal {
         let ips = request.prev_result()?.unwrap_or_default().ips;
         let mut expected = ips.into_iter().map(|ip| Address::from(ip.address.addr()));
         // Addresses outside our subnets are from another IPAM plugin.
-        let is_ours = |address: &Address| range::find(&conf.sets, *address).is_some();
-        match expected.find(|address| is_ours(address) && !addresses.contains(address)) {
+        let is_in_subnets = |address: &Address| range::find(&conf.sets, *address).is_some();
+        match expected.find(|address| is_in_subnets(address) && !addresses.contains(address)) {
             Some(address) => Err(missing().with_details(format!("{address} of prevResult is not reserved for it"))),
             None => Ok(()),
         }
@@ -171,7 +169,8 @@ impl Plugin for HostLocal {
 
     /// Reserves the addresses of prevResult that are free.
     fn repair(&self, request: &Request) -> Result<(), Error> {
-        let (conf, store) = (Conf::parse(request)?, open(request)?);
+        let conf = Conf::parse(request)?;
+        let store = open(request)?;
         let owner = Owner::new(&request.container_id, &request.ifname);
         let mut store = store.lock()?;
         let owned = store.owned_by(&owner)?;
@@ -192,7 +191,7 @@ impl Plugin for HostLocal {
         let store = open(request)?;
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let valid: HashSet<(&str, &str)> =
-            valid.iter().map(|it| (it.container_id.trim(), it.ifname.as_str())).collect();
+            valid.iter().map(|attachment| (attachment.container_id.trim(), attachment.ifname.as_str())).collect();
         let valid_ids: HashSet<&str> = valid.iter().map(|(id, _)| *id).collect();
         store.retain(&mut |reservation, _| match reservation {
             Reservation::Incomplete => false,

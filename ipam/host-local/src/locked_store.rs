@@ -45,7 +45,8 @@ impl<F: FileSystem> Store<F> {
     /// them if the directory is unchanged. Otherwise the reference plugin may have reserved some again since.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
-        let (oldest, now) = (boot.oldest_file_time(), wall_clock());
+        let oldest = boot.oldest_file_time();
+        let now = wall_clock();
         let mut earlier = Index::open_earlier(files, &paths.index, directory, boot);
         self.retain(&mut |reservation, modified| {
             let Reservation::Container { id, .. } = reservation else { return true };
@@ -108,14 +109,14 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             let mut owned = OwnedAddresses::default();
             let mut is_wrong = false;
             for address in self.index.find(&owner.container) {
-                let found = match self.store.read(address) {
-                    Ok(found) => found.unwrap_or_default(),
+                let content = match self.store.read(address) {
+                    Ok(content) => content.unwrap_or_default(),
                     Err(error) => {
                         self.errors.push(error);
                         continue;
                     }
                 };
-                match Reservation::parse(&found) {
+                match Reservation::parse(&content) {
                     Reservation::Container { id, .. } if id != owner.container => is_wrong = true,
                     Reservation::Container { ifname: "", .. } => owned.legacy.push(address),
                     Reservation::Container { ifname, .. } if ifname == owner.ifname => owned.exact.push(address),
@@ -153,8 +154,10 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             return Ok(false);
         }
         let path = self.store.paths.reservation(address);
-        let written = self.replace(&path, &owner.content()).map_err(|source| Error::io("reserve", &path, source));
-        written.inspect_err(|_| self.index.is_damaged = true)?;
+        if let Err(source) = self.replace(&path, &owner.content()) {
+            self.index.is_damaged = true;
+            return Err(Error::io("reserve", &path, source));
+        }
         self.index.insert(address, &owner.content());
         Ok(true)
     }

@@ -42,6 +42,7 @@ impl Range {
                 subnet.prefix_len()
             ));
         }
+
         let last = Address::from(subnet.broadcast());
         let first = Address(network.0 + 1);
         let last = if subnet.addr().is_ipv4() { Address(last.0 - 1) } else { last };
@@ -60,6 +61,7 @@ impl Range {
         {
             return Err(format!("RangeEnd {end} not in network {subnet}"));
         }
+
         let gateway = conf.gateway.map_or(first, Address::from);
         if gateway.is_v4() != start.is_v4() {
             return Err(format!("gateway {gateway} is not of the family of {subnet}"));
@@ -68,6 +70,7 @@ impl Range {
         if start > end {
             return Err(format!("RangeStart {start} not in network {subnet}"));
         }
+
         // RFC 4291 section 2.5.5.2. The reference plugin gives them out as IPv4 addresses, with the prefix length of
         // the IPv6 subnet.
         if matches!(subnet, IpNet::V6(_)) && Address::any_v4(start, end) {
@@ -132,8 +135,12 @@ impl RangeSet {
         let mut ranges = Vec::with_capacity(self.0.len() + 1);
         for range in &self.0 {
             if range.contains(address) {
-                ranges.extend((range.start < address).then(|| Range { end: Address(address.0 - 1), ..*range }));
-                ranges.extend((address < range.end).then(|| Range { start: Address(address.0 + 1), ..*range }));
+                if range.start < address {
+                    ranges.push(Range { end: Address(address.0 - 1), ..*range });
+                }
+                if address < range.end {
+                    ranges.push(Range { start: Address(address.0 + 1), ..*range });
+                }
             } else {
                 ranges.push(*range);
             }
@@ -195,8 +202,14 @@ pub(crate) fn overlapping(sets: &[RangeSet]) -> Option<(usize, usize)> {
 fn overlap<'a>(ranges: impl Iterator<Item = (usize, &'a Range)>) -> Option<(usize, usize)> {
     let mut sorted: Vec<(usize, &Range)> = ranges.collect();
     sorted.sort_by_key(|(_, range)| range.start);
-    let pair = sorted.windows(2).find(|pair| pair[1].1.start <= pair[0].1.end)?;
-    Some((pair[0].0.min(pair[1].0), pair[0].0.max(pair[1].0)))
+    for pair in sorted.windows(2) {
+        let (lower_index, lower) = pair[0];
+        let (upper_index, upper) = pair[1];
+        if upper.start <= lower.end {
+            return Some((lower_index.min(upper_index), lower_index.max(upper_index)));
+        }
+    }
+    None
 }
 
 /// The addresses of a range from `from` up to and including `to`.

@@ -22,7 +22,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     let Store { files, paths, boot, find_holder } = store;
     // While another process holds the lock, the index may be incomplete.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
-    let directory = lock.as_ref().and_then(|_| files.stat(&paths.directory).ok());
+    let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,
         None => store.retain(&mut |_, _| true)?.0,

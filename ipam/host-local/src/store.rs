@@ -112,7 +112,10 @@ impl<F: FileSystem> Store<F> {
         &self,
         keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool,
     ) -> Result<(Index<'_, F>, Vec<Error>), Error> {
-        let (mut reservations, mut errors, mut oldest) = (Vec::new(), Vec::new(), i64::MAX);
+        let mut reservations = Vec::new();
+        let mut errors = Vec::new();
+        let mut oldest = i64::MAX;
+
         let mut visit = |address| {
             let Some((content, file)) = self.open(address)? else { return Ok(None) };
             let stat = file.and_then(|file| self.files.stat_file(&file).ok());
@@ -128,13 +131,17 @@ impl<F: FileSystem> Store<F> {
             }
             Ok(Some(content))
         };
+
         let listed = self.files.list(&self.paths.directory, &mut |name| {
             let Some(address) = Address::from_file_name(name) else { return };
-            let content = visit(address).unwrap_or_else(|error| {
-                errors.push(error);
-                Some(UNREADABLE.into())
-            });
-            reservations.extend(content.map(|content| (address, content)));
+            match visit(address) {
+                Ok(Some(content)) => reservations.push((address, content)),
+                Ok(None) => {}
+                Err(error) => {
+                    errors.push(error);
+                    reservations.push((address, UNREADABLE.into()));
+                }
+            }
         });
         match listed {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("list", &self.paths.directory, error)),

@@ -19,9 +19,10 @@ impl Conf {
         let ips = match requested(request)? {
             Some(ips) => ips,
             None => {
-                let list = ipam.list("addresses")?;
-                let configured = list.iter().map(|one| Ok(ip(one.required_cidr("address")?, one.ip("gateway")?)));
-                let mut ips = configured.collect::<Result<Vec<_>, Error>>()?;
+                let mut ips = Vec::new();
+                for entry in ipam.list("addresses")? {
+                    ips.push(ip(entry.required_cidr("address")?, entry.ip("gateway")?));
+                }
                 ips.extend(of_arguments(request)?);
                 ips
             }
@@ -46,7 +47,7 @@ fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     for source in request.runtime_config()?.into_iter().chain(request.args_cni()?) {
         let list = source.list("ips")?;
         if !list.is_empty() {
-            let address = |one: &Node<'_>| Ok(ip(one.as_cidr()?, None));
+            let address = |entry: &Node<'_>| Ok(ip(entry.as_cidr()?, None));
             return list.iter().map(address).collect::<Result<_, Error>>().map(Some);
         }
     }
@@ -57,7 +58,7 @@ fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
 fn of_arguments(request: &Request) -> Result<Vec<Ip>, Error> {
     let arguments = request.cni_args(&["IP", "GATEWAY"])?;
     let list =
-        |key: &str| arguments.get(key).unwrap_or_default().split(',').map(str::trim).filter(|one| !one.is_empty());
+        |key: &str| arguments.get(key).unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty());
     let invalid = |key: &str, text: &str, expected: &str| {
         Error::new(Code::InvalidEnvironment, format!("CNI_ARGS: {key}: expected {expected}, got {text:?}"))
     };

@@ -48,13 +48,15 @@ impl Plugin for Static {
         let wanted = Conf::parse(request)?.ips;
         let previous = request.prev_result()?.ok_or_else(|| Error::config("Required prevResult missing"))?;
         for ip in wanted {
-            let Some(found) = previous.ips.iter().find(|found| found.address.addr() == ip.address.addr()) else {
+            let Some(recorded) = previous.ips.iter().find(|recorded| recorded.address.addr() == ip.address.addr())
+            else {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
                 return Err(Error::new(DRIFT, msg));
             };
             // Without a configured gateway, the network plugin chooses one.
-            if ip.gateway.is_some() && found.gateway != ip.gateway {
-                let (address, ifname) = (ip.address.addr(), &request.ifname);
+            if ip.gateway.is_some() && recorded.gateway != ip.gateway {
+                let address = ip.address.addr();
+                let ifname = &request.ifname;
                 let msg = format!("static: Failed to match addr {address} on interface {ifname}");
                 return Err(Error::new(DRIFT, msg).with_details("its gateway in prevResult differs"));
             }
