@@ -16,30 +16,32 @@ use crate::sandbox_file::SandboxFile;
 
 /// The directory with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
-/// The end of the file name of an internal network. Queries of containers that are only in such networks are not
-/// forwarded.
+/// The file name suffix that marks an internal network. If all networks of a container are internal, the host does not
+/// forward its queries.
 const INTERNAL: &str = "%int";
-/// The file among those of the networks to which aardvark-dns, which 1d1cf5d ran, writes its process id.
+/// COMPAT(0.1.0-beta): the PID file that aardvark-dns writes to the directory of the network files.
 pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
-/// If the name of a network is longer, its file is named by a hash, because Linux limits file names to 255 bytes.
+/// The longest network name that is used as a file name. Longer names are hashed, because Linux limits file names to
+/// 255 bytes.
 const MAX_NAME: usize = 200;
 
-/// The directory `/run/cnm-dns`. To change it, a process must have the lock.
+/// The directory `/run/cnm-dns`. A process must hold the DNS lock to change the files of networks and sandboxes.
 #[derive(Debug)]
 pub struct Directory {
     root: PathBuf,
     _lock: Option<File>,
 }
 
-/// A network whose file exists.
+/// The content of a network's file, and the flag that its file name encodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Network {
     pub(crate) file: NetworkFile,
-    /// Whether the resolver only answers queries for names of containers, and forwards no others.
+    /// Whether the network is internal: the resolver answers for container names, but the host forwards no other
+    /// queries.
     pub(crate) internal: bool,
 }
 
-/// The name of a network's file.
+/// Returns the name of a network's file.
 pub(crate) fn file_name(network: &str) -> String {
     if network.len() <= MAX_NAME { network.to_owned() } else { OwnerTag::network_hash(network) }
 }
@@ -60,86 +62,77 @@ impl Directory {
         Self { root: PATH.clone(), _lock: None }
     }
 
-    /// The directory itself. The resolver holds a lock on it as long as it runs.
+    /// Returns the path of the directory. A running resolver holds a flock(2) on this path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.root
     }
 
-    /// The socket at which the resolver accepts requests.
+    /// Returns the path of the resolver's control socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.root.join("resolver.sock")
     }
 
-    /// The output of the resolver, if systemd does not have it.
+    /// Returns the path of the resolver's log file, which is used unless the resolver is a systemd service.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.root.join("resolver.log")
     }
 
-    /// The directory with a file for each network.
+    /// Returns the directory with a file for each network.
     #[must_use]
     pub fn networks(&self) -> PathBuf {
         self.root.join("networks")
     }
 
-    /// The directory with a file for each attachment whose sandbox asks the resolver.
+    /// Returns the directory with a [`SandboxFile`] for each attachment whose container uses the resolver.
     #[must_use]
     pub fn sandboxes(&self) -> PathBuf {
         self.root.join("sandboxes")
     }
 
-    /// The directory with a file for each network that has its domain.
+    /// Returns the directory that stores the DNS domain of each network, one file per network.
     fn domains(&self) -> PathBuf {
         self.root.join("domains")
     }
 
-    /// The directory with the containers on other hosts. It has a directory for each overlay, with a file for each
-    /// host.
+    /// Returns the directory that lists the containers on other hosts, as `OVERLAY/HOST` files.
     pub(crate) fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
-    /// The directory with a network's containers on other hosts. `name` is the file name of the network.
+    /// Returns the directory with a network's containers on other hosts. `name` is the file name of the network.
     #[must_use]
     pub fn hosts_of(&self, name: &str) -> PathBuf {
         self.hosts().join(name)
     }
 
-    /// The paths that the file of a network can have. The second is that of an internal network. `name` is its file
-    /// name.
+    /// Returns the two possible paths of a network's file: first for a regular network, then for an internal network.
+    /// `name` is the file name of the network.
     #[must_use]
     pub fn network_paths(&self, name: &str) -> [PathBuf; 2] {
         [self.networks().join(name), self.networks().join(name.to_owned() + INTERNAL)]
     }
 
-    /// The file names of all networks with containers on this host, without the end that marks an internal one.
-    ///
-    /// # Errors
-    /// If the directory cannot be read.
+    /// Returns the file names of all networks with containers on this host, without the suffix `%int` of internal
+    /// networks.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
         let name = |file: String| file.strip_suffix(INTERNAL).map(str::to_owned).unwrap_or(file);
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
-    /// The attachments whose sandboxes ask the resolver.
-    ///
-    /// # Errors
-    /// If the directory cannot be read.
+    /// Returns the tags of all attachments that have a [`SandboxFile`].
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
     }
 
-    /// Whether the sandbox of an attachment has a file, which may be damaged.
+    /// Whether the attachment `tag` has a sandbox file, valid or not.
     pub(crate) fn has_sandbox(&self, tag: &str) -> bool {
         self.sandboxes().join(tag).exists()
     }
 
-    /// The sandbox of an attachment. `None` if it does not ask the resolver.
-    ///
-    /// # Errors
-    /// If the file cannot be read.
+    /// Reads the sandbox file of the attachment `tag`. Returns `None` if the file is missing or invalid.
     pub fn read_sandbox(&self, tag: &str) -> Result<Option<SandboxFile>, KernelError> {
         Ok(read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text)))
     }
@@ -149,21 +142,21 @@ impl Directory {
     }
 
     /// Deletes the file of an attachment's sandbox.
-    ///
-    /// # Errors
-    /// If it exists and cannot be deleted.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.sandboxes().join(tag))
     }
 
-    /// The domain of a network, which is empty if it has none. `None` if 22bfaad or an earlier release has connected
-    /// all its containers. `name` is the file name of the network.
+    /// Returns the DNS domain of a network, or an empty string if it has no domain. `name` is the file name of the
+    /// network.
+    ///
+    /// COMPAT(0.1.0): returns `None` if the domain was never saved, because 0.1.0 or earlier connected all containers.
     #[must_use]
     pub fn read_domain(&self, name: &str) -> Option<String> {
         Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())
     }
 
-    /// Writes the domain of a network. Call it before [`Directory::write`], whose change the resolver notices.
+    /// Saves the DNS domain of a network. Call this before [`Directory::write`]: the resolver reads the domain only
+    /// when the network's file changes.
     pub(crate) fn write_domain(&self, network: &str, domain: Option<&str>) -> Result<(), KernelError> {
         let name = file_name(network);
         let domain = domain.unwrap_or_default();
@@ -204,23 +197,24 @@ impl Directory {
         self.remove_other_kind(network, content)
     }
 
-    /// Deletes the file that a network has had before it became internal, or ceased to be.
+    /// Deletes the stale file that remains under the old name when a network changes between internal and regular.
     pub(crate) fn remove_other_kind(&self, network: &str, content: &Network) -> Result<(), KernelError> {
         let other_suffix = if content.internal { "" } else { INTERNAL };
         remove(&self.network_path(network, other_suffix))
     }
 
-    /// Deletes the file that a killed process may have left.
+    /// Deletes the temporary file that a killed writer may have left.
     pub(crate) fn remove_temporary(&self) -> Result<(), KernelError> {
         remove(&self.temporary())
     }
 
-    /// The path of a new file until it is complete. It is in none of the directories that other processes read.
+    /// Returns the path at which files are written before they are renamed. It is outside of the directories that other
+    /// processes list.
     fn temporary(&self) -> PathBuf {
         self.root.join("new")
     }
 
-    /// The lines of all containers of a network on other hosts.
+    /// Returns the lines of all containers of a network on other hosts.
     #[must_use]
     pub fn remote_lines(&self, network: &str) -> String {
         let files = self.remote_hosts(network).unwrap_or_default();
@@ -228,16 +222,17 @@ impl Directory {
         files.iter().filter_map(|host| read(&self.host(network, *host)).ok().flatten()).collect()
     }
 
+    /// Returns the path of the file that lists a network's containers on one remote host.
     pub(crate) fn host(&self, network: &str, host: IpAddr) -> PathBuf {
         self.hosts_of(&file_name(network)).join(host.to_string())
     }
 
-    /// The hosts that have a file in a network.
+    /// Returns the hosts that have a file in a network.
     pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Writes the file of a host, or deletes it if the host has no container with a name.
+    /// Writes the file with a remote host's containers. Deletes the file if `text` is empty.
     pub(crate) fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
         let path = self.host(network, host);
         if text.is_empty() {
@@ -246,10 +241,8 @@ impl Directory {
         replace(&path, &self.root.join("new-host"), text)
     }
 
-    /// Creates the directories. Only root can open their files, because every process that can open a file can lock it.
-    ///
-    /// # Errors
-    /// If one cannot be created.
+    /// Creates the subdirectories, accessible only to root: any user who can open a file could block others with
+    /// flock(2).
     pub fn create(&self) -> io::Result<()> {
         [self.networks(), self.domains(), self.sandboxes(), self.hosts()]
             .iter()
@@ -261,7 +254,7 @@ impl Directory {
 fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
     file::replace(path, temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         .or_else(|error| match error.kind() {
-            // DEL must succeed on a full file system: it is what frees space.
+            // DEL must succeed on a full file system, because it frees space. So overwrite the file in place.
             io::ErrorKind::StorageFull => file::shrink(path, text.as_bytes()).map_err(|_| error),
             _ => Err(error),
         })
@@ -282,7 +275,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), KernelError> {
     remove_with(|path| fs::remove_file(path), path)
 }
 
-/// Deletes a file or directory by a function of [`fs`]. It is no error if it does not exist.
+/// Deletes a file or directory with the function `delete`. A missing path is not an error.
 pub(crate) fn remove_with(delete: fn(&Path) -> io::Result<()>, path: &Path) -> Result<(), KernelError> {
     match delete(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

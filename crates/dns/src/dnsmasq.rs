@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use model::KernelError;
 use system::running::{RunningProcess, Signal};
 
-/// The directory of a network. `None` if podman's plugin does not serve it.
+/// Returns the directory in which podman's `dnsname` keeps a network's files, or `None` if that plugin does not serve
+/// the network.
 fn directory(network: &str) -> Option<PathBuf> {
     let rootless = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     let roots = rootless.into_iter().chain([PathBuf::from("/run")]);
@@ -19,7 +20,7 @@ fn directory(network: &str) -> Option<PathBuf> {
         .find(|directory| directory.join("pidfile").exists())
 }
 
-/// The lines of its file: an address and the names of a container.
+/// Returns the lines of dnsmasq's hosts file for a network. Each line has a container's address and names.
 pub(crate) fn names(network: &str) -> Vec<String> {
     let text = directory(network).and_then(|directory| fs::read_to_string(directory.join("addnhosts")).ok());
     text.unwrap_or_default().lines().map(str::to_owned).collect()
@@ -45,7 +46,7 @@ pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
     fs::remove_dir_all(&directory).map_err(failed)
 }
 
-/// Removes the names of a container. Ends the `dnsmasq` if no other one is left.
+/// Removes a container's names from dnsmasq's hosts file. Stops dnsmasq if no container is left.
 pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelError> {
     let Some(directory) = directory(network) else { return Ok(()) };
     let mut lines = names(network);
@@ -62,7 +63,7 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
     Ok(())
 }
 
-/// The running `dnsmasq`. It may have ended, and its id may belong to another process.
+/// Returns the dnsmasq process in the PID file, or `None` if it has exited or another process has reused the PID.
 fn process(directory: &Path) -> io::Result<Option<RunningProcess>> {
     let id = fs::read_to_string(directory.join("pidfile"))?.trim().parse();
     let configuration = format!("--conf-file={}", directory.join("dnsmasq.conf").display());

@@ -1,8 +1,8 @@
-//! Names of containers: the files that tell `cnm-resolver` which container has which name, and requests to it.
+//! Container DNS: the files from which `cnm-resolver` learns the names of containers, and the client of its control
+//! socket.
 //!
-//! There is a file for each network, in which the plugin `dnsname` writes the containers of this host. Every process
-//! that changes one holds the lock `/run/cnm-dns.lock`. `overlay-agent` writes the containers of other hosts to files
-//! of their own.
+//! The plugin `dnsname` writes this host's containers to one file per network, under the lock `/run/cnm-dns.lock`.
+//! `overlay-agent` writes the containers of other hosts to separate files.
 
 #![forbid(unsafe_code)]
 
@@ -34,15 +34,15 @@ pub use sandbox_file::SandboxFile;
 pub struct HostDns {
     /// The path of the sandbox's network namespace, if the call has one.
     sandbox: Option<String>,
-    /// The cookie of that namespace, if the kernel has cookies.
+    /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether an attachment keeps the sandbox that its ADD has saved.
+    /// Whether the sandbox path that ADD has saved takes precedence over `sandbox`.
     keeps_sandbox: bool,
 }
 
 impl HostDns {
-    /// The server for one call of a plugin. `sandbox` is the path of its network namespace. With `keeps_sandbox`, it
-    /// counts only for an attachment that has no other one.
+    /// Creates the DNS server handle for one plugin call. `sandbox` is the path of the container's network namespace.
+    /// With `keeps_sandbox`, this path is used only if the attachment has no saved path yet.
     #[must_use]
     pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
@@ -72,7 +72,8 @@ impl DnsServer for HostDns {
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-            // A repair may reach the same namespace by a process, which can end before the container.
+            // Prefer the saved path for the same namespace: a repair may pass `/proc/PID/ns/net` of a process that
+            // exits before the container.
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.keeps_sandbox => saved,
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
@@ -129,11 +130,8 @@ impl DnsServer for HostDns {
     }
 }
 
-/// Gives the names of an attachment the address of its new DHCP lease. If its network uses the upstream servers of
-/// the old lease, it gets those of the new one.
-///
-/// # Errors
-/// If the file of the network cannot be read or written.
+/// Points an attachment's DNS names at the address of its new DHCP lease. If the network's upstream servers are
+/// `old_servers`, replaces them with `new_servers`.
 pub fn follow_lease(
     owner: &Owner,
     address: Ipv4Addr,
@@ -154,8 +152,8 @@ pub fn follow_lease(
     if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
 }
 
-/// Moves the resolver's sockets for a container of Docker to the network namespace at `path`. Does nothing if they are
-/// there, or if the attachment has no names.
+/// Moves the resolver's sockets for a Docker container to the network namespace at `path`. Does nothing if the sockets
+/// are already in that namespace, or if the attachment has no DNS names.
 ///
 /// # Errors
 /// If the namespace does not exist, or the resolver fails.
@@ -174,10 +172,7 @@ pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
     resolver::update(&directory, &tag)
 }
 
-/// The host's addresses in its networks, where the resolver also listens.
-///
-/// # Errors
-/// If the files of the networks cannot be read.
+/// Returns the gateway addresses of all networks with container DNS. The resolver also listens on these addresses.
 pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     let directory = Directory::unlocked();
     let mut gateways = Vec::new();
@@ -208,7 +203,7 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Writing it would make the resolver read all networks again.
+            // Do not rewrite an unchanged file: the resolver would read all networks again.
             directory.remove_other_kind(name, network)?;
         } else {
             directory.write(name, network)?;
@@ -232,11 +227,12 @@ fn remove_entries(
     } else {
         upgrade::reload_aardvark(&directory)?;
     }
-    // An earlier DEL may have been killed before its request.
+    // Even with nothing to remove, make the resolver catch up: an earlier DEL may have been killed before it sent its
+    // request.
     let mut is_running = requests.is_empty() && resolver::catch_up(&directory)?;
     for request in &requests {
         is_running |= request::ask(&directory, request)?.is_some();
     }
-    // A killed resolver has left its rules.
+    // A resolver that was killed has left its rules that redirect queries to the gateways.
     if is_last && !is_running { GatewayRedirection::delete() } else { Ok(()) }
 }

@@ -1,12 +1,12 @@
-//! Parses and prints the file with the names of a network's containers. It has the format of aardvark-dns, which
-//! 1d1cf5d ran.
+//! Parses and prints the file with the DNS names of a network's containers. It has the format of aardvark-dns, the DNS
+//! server of 0.1.0-beta.
 //!
-//! The first line has the host's addresses in the network, where containers can also ask, and after a space the DNS
-//! servers to which queries are forwarded instead of those of the host. Each other line is a container: `ID IPV4 IPV6
-//! NAMES`, with commas between several addresses or names.
+//! The first line is `GATEWAYS UPSTREAM_SERVERS`. The resolver also listens on the gateways. The upstream servers are
+//! optional, and replace the host's DNS servers. Each other line is a container: `ID IPV4 IPV6 NAMES`. Commas separate
+//! the values of a field.
 //!
-//! The last name of a container on this host is the tag of its attachment, by which DEL finds the line. For a container
-//! on another host of an overlay, the id begins with `@` and the tunnel address of its host.
+//! The last name of a local container is its attachment's tag, by which DEL finds the line. The id of a container on
+//! another host begins with `@` and that host's tunnel address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -15,30 +15,31 @@ use std::time::Duration;
 
 use model::{DnsEntry, Owner, is_domain_name};
 
-/// The first character of ids of containers on other hosts. Container ids cannot begin with it.
+/// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
 const REMOTE: char = '@';
-/// The character between the id of a container on a distant host, and the round-trip time in microseconds.
+/// Separates the id of a remote container from the round-trip time to its host, in microseconds.
 const ROUND_TRIP: char = '+';
-/// The id and the tag of containers that another plugin has connected. They are only known by their addresses.
+/// The placeholder for the id and the tag of a container that podman's `dnsname` has connected. Only its address
+/// identifies such a container.
 const FOREIGN: &str = "-";
 
 /// A container on another host of an overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteEntry {
-    /// The tunnel address of its host.
+    /// The tunnel address (VTEP) of the container's host.
     pub host: IpAddr,
-    /// The round-trip time to its host. Zero for a near host, and if it is unknown.
+    /// The round-trip time to the container's host. Zero if the host is near, or the time is unknown.
     pub round_trip: Duration,
     /// The container id.
     pub id: String,
-    /// Its addresses.
+    /// The container's addresses.
     pub addresses: Vec<IpAddr>,
-    /// Its names. Those that are not valid domain names are ignored.
+    /// The container's DNS names. Invalid domain names are ignored.
     pub names: Vec<String>,
 }
 
 impl RemoteEntry {
-    /// The line of the file. `None` if the resolver could not use it.
+    /// Returns the container's line for the file, or `None` if it has an invalid id, no valid name or no address.
     pub(crate) fn line(&self) -> Option<String> {
         let names: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| is_domain_name(name)).collect();
         if !is_container_id(&self.id) || names.is_empty() || self.addresses.is_empty() {
@@ -58,26 +59,26 @@ fn is_container_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
 }
 
-/// The tunnel address in the line of a container on another host.
+/// Returns the host's tunnel address from the line of a remote container.
 pub(crate) fn host_of(line: &str) -> Option<IpAddr> {
     line.strip_prefix(REMOTE)?.split_once('/')?.0.parse().ok()
 }
 
-/// A line of the file.
+/// A container, parsed from one line of a network's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// Its addresses.
+    /// The container's addresses.
     pub addresses: Vec<IpAddr>,
-    /// Its names.
+    /// The container's DNS names.
     pub names: Vec<String>,
-    /// Whether it is on this host.
+    /// Whether the container runs on this host.
     pub is_local: bool,
-    /// [`RemoteEntry::round_trip`].
+    /// The round-trip time to the container's host, see [`RemoteEntry::round_trip`].
     pub round_trip: Duration,
 }
 
 impl Container {
-    /// Parses a line. What is not valid is ignored.
+    /// Parses a container's line, and ignores invalid fields.
     #[must_use]
     pub fn parse(line: &str) -> Self {
         let is_local = !line.starts_with(REMOTE);
@@ -101,18 +102,19 @@ impl Container {
 /// The content of the file of one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkFile {
-    /// The addresses of the host in the network, where containers can ask, too.
+    /// The gateways: the host's addresses in the network, on which the resolver also listens.
     pub servers: BTreeSet<IpAddr>,
-    /// The DNS servers to which queries are forwarded. If there are none, those of the host.
+    /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub forward: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
-    /// The lines of containers on other hosts. They are in files of their own, but aardvark-dns reads them here.
+    /// COMPAT(0.1.0-beta): a copy of the lines of remote containers, because aardvark-dns does not read the per-host
+    /// files.
     pub(crate) remote: Vec<String>,
 }
 
 impl NetworkFile {
-    /// Parses the text of a file. What is not valid is ignored.
+    /// Parses the content of a network's file, and ignores invalid fields.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut lines = text.lines();
@@ -122,7 +124,7 @@ impl NetworkFile {
         Self { servers: addresses(servers).collect(), forward: addresses(forward).collect(), local, remote }
     }
 
-    /// The containers of the network, on this host and on others.
+    /// Returns the network's local and remote containers.
     pub fn containers(&self) -> impl Iterator<Item = Container> {
         self.local.iter().chain(&self.remote).map(|line| Container::parse(line))
     }
@@ -138,7 +140,7 @@ impl NetworkFile {
         }
     }
 
-    /// Adds an entry, or replaces that of the same attachment.
+    /// Adds an attachment's entry, and replaces its previous entry.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
         self.remove(&entry.owner, &entry.addresses);
         self.servers.extend(&entry.servers);
@@ -158,11 +160,11 @@ impl NetworkFile {
         }
     }
 
-    /// Whether the file has exactly this entry.
+    /// Whether the file has the entry's addresses, names, gateways and upstream servers.
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
         let tag = entry.owner.tag().endpoint;
-        // Further names may follow those of the entry.
+        // Compare only the prefix: the line may have more names than the entry.
         let start = expected.strip_suffix(&tag).unwrap_or(&expected);
         let is_same = |line: &String| line.starts_with(start) && tag_of(line) == tag;
         entry.servers.iter().all(|server| self.servers.contains(server))
@@ -176,7 +178,7 @@ impl NetworkFile {
         self.local.iter().any(|line| tag_of(line) == tag)
     }
 
-    /// Removes the entry of an attachment. `addresses` are those that it had, if they are known.
+    /// Removes an attachment's entry. `addresses` identify the entry if podman's `dnsname` has connected the container.
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
         let tag = owner.tag().endpoint;
         let has_address = |line: &str| {
@@ -189,7 +191,7 @@ impl NetworkFile {
     pub(crate) fn retain(&mut self, valid: &[Owner]) {
         let mut tags: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
         if !valid.is_empty() {
-            // One of them may be a container of the other plugin.
+            // Keep the entries from podman's `dnsname`: they have no tag, so they may belong to any valid attachment.
             tags.insert(FOREIGN.to_owned());
         }
         self.local.retain(|line| tags.contains(tag_of(line)));
@@ -200,7 +202,7 @@ impl NetworkFile {
         self.local.is_empty()
     }
 
-    /// The names of the containers on this host, by their addresses.
+    /// Returns the names of the containers on this host, by their addresses.
     pub(crate) fn local_names(&self) -> BTreeMap<IpAddr, Vec<String>> {
         let local = self.containers().filter(|container| container.is_local);
         local
@@ -217,7 +219,7 @@ impl fmt::Display for NetworkFile {
     }
 }
 
-/// The tag of the attachment, which is the last name in its line.
+/// Returns the attachment's tag, which is the last name in a local container's line.
 fn tag_of(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }
@@ -234,7 +236,7 @@ fn line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
     format!("{id} {v4} {v6} {}", names.join(","))
 }
 
-/// The addresses in a list with commas.
+/// Parses a comma-separated list of addresses, and skips invalid items.
 fn addresses(list: &str) -> impl Iterator<Item = IpAddr> {
     list.split(',').filter_map(|ip| ip.parse().ok())
 }
@@ -301,7 +303,7 @@ mod tests {
             let first =
                 DnsEntry { servers: own, forward: Some(servers.clone()), ..entry("c0ffee", "eth0", &["10.1.0.2"]) };
             file.set(&first);
-            // CHECK and REPAIR do not know them.
+            // CHECK and REPAIR do not know the upstream servers, and must not clear them.
             file.set(&DnsEntry { forward: None, ..first.clone() });
             assert!(file.contains(&first), "{file}");
             assert_eq!(NetworkFile::parse(&file.to_string()), file);

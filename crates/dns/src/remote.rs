@@ -1,7 +1,7 @@
-//! The functions for `overlay-agent`: reads the names of containers on this host, and writes those of other hosts.
+//! The functions for `overlay-agent`: read the names of local containers, and write the names of remote containers.
 //!
-//! A network has a file for each other host, so that a change writes only few lines. `overlay-agent` alone writes them,
-//! so it needs no lock. The lines have the format of [`NetworkFile`](crate::NetworkFile).
+//! A network has one file per remote host, so that a change writes only a few lines. These files need no lock, because
+//! only `overlay-agent` writes them. The lines have the format of [`NetworkFile`](crate::NetworkFile).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,23 +13,17 @@ use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::RemoteEntry;
 use crate::upgrade;
 
-/// The lines of a host's file: id and addresses of a container, and its names.
+/// The lines of a remote host's file. The key is a container's id and addresses, and the value is its names.
 type Lines = BTreeMap<String, String>;
 
 impl Directory {
-    /// The names of the containers on this host that are in a network, by their addresses.
-    ///
-    /// # Errors
-    /// If they cannot be read.
+    /// Returns the DNS names of a network's local containers, by address.
     pub fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces the containers of a network on other hosts. Earlier ones stay if `keeps` returns true for the tunnel
-    /// address of their host.
-    ///
-    /// # Errors
-    /// If a file cannot be read or written.
+    /// Replaces all remote containers of a network with `entries`. A host's existing entries stay if `keeps` returns
+    /// true for its tunnel address.
     pub fn set_remote(
         &self,
         network: &str,
@@ -51,13 +45,10 @@ impl Directory {
         upgrade::copy_remote_for_aardvark(self, network)
     }
 
-    /// Replaces some containers of a network on other hosts: `old` by `new`.
-    ///
-    /// # Errors
-    /// If a file cannot be read or written.
+    /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
         let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
-        // The new ones first, so that the names of a container that moves are always known.
+        // Write the hosts with new entries first, so that a container that moves between hosts resolves at all times.
         let (first, last): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
         for host in first.into_iter().chain(last) {
@@ -74,17 +65,14 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // The copy for aardvark-dns stays after that has ended, and must not keep a removed container.
+        // COMPAT(0.1.0-beta): the copy for aardvark-dns outlives that process, and must not keep a removed container.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }
         Ok(())
     }
 
-    /// Removes the containers on other hosts from all networks except these.
-    ///
-    /// # Errors
-    /// If a file cannot be deleted.
+    /// Removes the remote containers of all networks that are not in `networks`.
     pub fn remove_remote_except<'a>(&self, networks: impl IntoIterator<Item = &'a str>) -> Result<(), KernelError> {
         let keep: Vec<String> = networks.into_iter().map(file_name).collect();
         for name in list(&self.hosts())? {
@@ -105,12 +93,13 @@ fn text_of(lines: &Lines) -> String {
     lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
 }
 
-/// The line of a container, if the resolver can use it.
+/// Returns the key and the names of a remote container's line, or `None` if the entry is invalid.
 fn line_of(entry: &RemoteEntry) -> Option<(String, String)> {
     key_and_names(&entry.line()?)
 }
 
-/// Splits a line before the names. The rest is unique: with two interfaces, a container has two lines.
+/// Splits a line into its key (id and addresses) and its names. The id alone is not unique: a container has one line
+/// per interface.
 fn key_and_names(line: &str) -> Option<(String, String)> {
     let (key, names) = line.rsplit_once(' ')?;
     Some((key.to_owned(), names.to_owned()))

@@ -1,15 +1,16 @@
 //! The requests to `cnm-resolver`.
 //!
-//! A request is a line of text. The response is `ok`, or what is wrong.
-//! - `update TAG`: open or close the sockets in the sandbox of an attachment, as its file says. Without a tag, in all
-//!   sandboxes. If no container is left, the resolver ends.
-//! - `catch-up`: like `update`, if a file has changed since the last such request.
+//! A request is a line of text. The response is `ok` or an error message.
+//! - `update TAG`: opens or closes the sockets in an attachment's sandbox, according to its sandbox file. Without a
+//!   tag, updates all sandboxes. The resolver exits if no container is left.
+//! - `catch-up`: like `update`, if a file has changed since the last `catch-up`.
 //! - `add TAG`: like `update TAG`.
-//! - `check TAG`: are the sockets open, and do queries reach them? Without a tag, only those at the gateways.
-//! - `ready`: answered when the sockets in all sandboxes are open.
+//! - `check TAG`: checks that the sockets are open, and that queries reach them. Without a tag, checks only the
+//!   gateways.
+//! - `ready`: responds when the sockets in all sandboxes are open.
 //! - `version`: like `ready`.
 //!
-//! `upgrade` says which of them earlier releases do not know.
+//! The module `upgrade` lists the requests that earlier releases do not know.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -20,24 +21,26 @@ use system::socket::{self, Framing};
 
 use crate::directory::Directory;
 
-/// The name of the binary.
+/// The name of the resolver's binary.
 pub const PROGRAM: &str = "cnm-resolver";
-/// A request that every resolver answers, and that changes nothing.
+/// A request without side effects that the resolvers of all releases understand.
 pub const PING: &str = "ready";
-/// The response if all is well.
+/// The resolver's response to a successful request.
 pub const OK: &str = "ok";
 /// The prefix of the response to a request that the resolver does not know.
 pub const UNKNOWN_REQUEST: &str = "unknown request";
 /// How long the resolver may need for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends a request to the running resolver. `None` if none is running, or if it has just ended.
+/// Sends a request to the resolver, and returns its response. Returns `None` if the resolver is not running, or exits
+/// without responding.
 pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
     let response = UnixStream::connect(directory.socket())
         .and_then(|stream| socket::ask(&stream, request, Framing::Shutdown, RESPONSE_TIMEOUT));
     match response {
         Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
-        // A killed process accepts connections until the kernel has closed its sockets.
+        // ECONNRESET and EPIPE also mean "not running": a killed resolver accepts connections until the kernel has
+        // closed its socket.
         Err(error)
             if matches!(
                 error.kind(),

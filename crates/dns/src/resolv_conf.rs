@@ -15,7 +15,7 @@ impl ResolvConf {
     /// The path of the file.
     pub const PATH: &str = "/etc/resolv.conf";
 
-    /// Reads the file. A missing one has no settings.
+    /// Reads `/etc/resolv.conf`. Returns empty settings if the file cannot be read.
     #[must_use]
     pub fn read() -> Self {
         Self::parse(&String::from_utf8_lossy(&fs::read(Self::PATH).unwrap_or_default()))
@@ -27,7 +27,7 @@ impl ResolvConf {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("nameserver") => conf.nameservers.extend(words.next().map(str::to_owned)),
-                // The last of these lines counts. systemd-resolved writes `search .` for no domain.
+                // The last `search` or `domain` line wins. systemd-resolved writes `search .` for no domain.
                 Some("search" | "domain") => conf.search = words.filter(|word| *word != ".").map(Into::into).collect(),
                 _ => {}
             }

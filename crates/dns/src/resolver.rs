@@ -1,4 +1,4 @@
-//! Starts `cnm-resolver`, and makes it follow the files.
+//! Starts `cnm-resolver`, and notifies it of changed files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::directory::Directory;
 use crate::request::{OK, PROGRAM, ask};
 use crate::upgrade::{self, ask_unless_outdated};
 
-/// Finds the program: beside the plugins, or where other programs are.
+/// Finds the binary `cnm-resolver`: in the plugin's directory, or else in `PATH` and the usual system directories.
 pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
     if let Some(plugin) = own_path().and_then(|path| fs::canonicalize(path).ok()) {
         let resolver = plugin.with_file_name(PROGRAM);
@@ -25,12 +25,12 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
     })
 }
 
-/// Makes the resolver read the files that have changed without a request. Returns whether it is running.
+/// Makes the resolver read changed files of which no plugin has notified it. Returns whether the resolver is running.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
-/// Makes the resolver open the sockets of an attachment. Starts it if it is not running, or outdated.
+/// Makes the resolver open the sockets of an attachment. Starts a resolver if none is running, or only an outdated one.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
     let mut response = ask_unless_outdated(directory, &request)?;
@@ -45,10 +45,7 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
     }
 }
 
-/// Starts the resolver, and waits until it accepts requests. It takes over from that of an earlier release.
-///
-/// # Errors
-/// If it does not start.
+/// Starts the resolver, and waits until it accepts requests. It replaces a running DNS server of an earlier release.
 pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
     upgrade::stop_aardvark(&directory)?;
@@ -57,8 +54,8 @@ pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
         .map_err(|error| KernelError::io(format!("start {PROGRAM}"), &error))
 }
 
-/// Makes the resolver close its sockets in deleted sandboxes, which keep their network namespaces alive.
+/// Makes the resolver close its sockets in deleted sandboxes. An open socket keeps its network namespace alive.
 pub fn close_deleted_sandboxes() {
-    // Ignore errors: the resolver also closes them by itself, a moment later.
+    // Ignore errors: the resolver also notices deleted sandboxes by itself, a moment later.
     let _ = ask(&Directory::unlocked(), "update");
 }

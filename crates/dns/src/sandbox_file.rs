@@ -1,29 +1,30 @@
-//! The file of an attachment whose sandbox asks the resolver: `INODE NETWORK PATH`, and the optional lines
-//! `cookie NUMBER` and `own-resolver`.
+//! The file that tells the resolver the network namespace of an attachment: `INODE NETWORK PATH`, and the optional
+//! lines `cookie NUMBER` and `own-resolver`.
 
 use std::fmt;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-/// What stands between the path and the cookie.
+/// The prefix of the optional line with the network namespace's cookie.
 const COOKIE: &str = "\ncookie ";
-/// The last line if the runtime has its own resolver.
+/// The optional last line, which marks a sandbox in which the runtime has its own resolver.
 const OWN_RESOLVER: &str = "\nown-resolver";
 
 /// The sandbox of an attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxFile {
-    /// The path of its network namespace.
+    /// The path of the sandbox's network namespace.
     pub path: String,
-    /// The inode of the namespace. If the path has another one, the sandbox was deleted.
+    /// The inode of the network namespace. If `path` leads to a different inode, the sandbox was deleted.
     pub inode: u64,
-    /// The cookie of the namespace. A later namespace can have the same inode, but not the same cookie. `None` before
-    /// Linux 5.14, and in files of 22bfaad.
+    /// The cookie of the network namespace. The kernel reuses inodes, but not cookies. `None` before Linux 5.14.
+    ///
+    /// COMPAT(0.1.0): also `None` in the files of that release.
     pub cookie: Option<u64>,
     /// The file name of the network.
     pub network: String,
-    /// The runtime answers at 127.0.0.11 itself, like Docker.
+    /// Whether the runtime runs its own DNS server at 127.0.0.11, as Docker does.
     pub has_own_resolver: bool,
 }
 
@@ -44,8 +45,8 @@ impl SandboxFile {
         Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
     }
 
-    /// Whether two attachments have the same network namespace. Without cookies, the inode does not prove it, because
-    /// one of the namespaces may be deleted.
+    /// Whether two attachments have the same network namespace. The kernel reuses the inodes of deleted namespaces, so
+    /// this also compares the cookies, or else the paths.
     #[must_use]
     pub fn has_same_netns(&self, other: &Self) -> bool {
         self.inode == other.inode
@@ -55,13 +56,13 @@ impl SandboxFile {
             }
     }
 
-    /// Whether a cookie proves that its namespace is not that of this attachment.
+    /// Whether `cookie` and the saved cookie are both known and differ, which proves that the namespaces differ.
     #[must_use]
     pub fn has_other_cookie(&self, cookie: Option<u64>) -> bool {
         self.cookie.zip(cookie).is_some_and(|(saved, other)| saved != other)
     }
 
-    /// Whether a path leads to a namespace with this inode.
+    /// Whether `path` leads to a namespace with the saved inode.
     #[must_use]
     pub fn is_at(&self, path: &str) -> bool {
         fs::metadata(path).is_ok_and(|data| data.ino() == self.inode)

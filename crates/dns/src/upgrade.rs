@@ -1,8 +1,8 @@
-//! Takes over from 1d1cf5d, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
-//! Neither it nor 22bfaad has saved the domain of a network.
+//! Takes over from 0.1.0-beta, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
+//! 0.1.0-beta and 0.1.0 did not save the domain of a network.
 //!
-//! The resolver of 22bfaad is *outdated*: it does not know the requests `catch-up`, `add` and `version`, nor `check`
-//! without a tag.
+//! The resolver of 0.1.0 is called *outdated*: it does not know the requests `catch-up`, `add` and `version`, nor
+//! `check` without a tag.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,13 +26,13 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
     Ok(ask(directory, "update")?.is_some())
 }
 
-/// Whether a server of an earlier release answers at the gateways, judged by the response to `check`. Containers of
-/// 1d1cf5d, and Docker's containers of 22bfaad, ask only there.
+/// Whether the DNS server of an earlier release listens on the gateways. `response` is the response to `check`. All
+/// containers of 0.1.0-beta, and the Docker containers of 0.1.0, send their queries only to a gateway.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
 
-/// The file that aardvark-dns kept locked. It has its process id.
+/// Returns the path of aardvark-dns's lock file, which contains its process id.
 fn lock_file(directory: &Directory) -> PathBuf {
     directory.path().join("server.lock")
 }
@@ -48,8 +48,8 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
-/// Writes a network's containers on other hosts to the network's file if aardvark-dns is running, because it reads them
-/// there. Otherwise removes those that `overlay-agent` of 1d1cf5d has written.
+/// Copies a network's remote containers into the network's file while aardvark-dns is running, because it reads only
+/// that file. Otherwise removes such copies, which 0.1.0-beta's `overlay-agent` also wrote.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();
@@ -81,13 +81,13 @@ pub(crate) fn stop_aardvark(directory: &Directory) -> Result<(), KernelError> {
     let failed = |error| KernelError::io("stop aardvark-dns", &error);
     processes(directory)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
     remove(&directory.networks().join(AARDVARK_PID_FILE))?;
-    // Removed last: if this process is killed before, the next one ends aardvark-dns.
+    // Remove the lock file last: if this process is killed earlier, the next call repeats the clean-up.
     remove(&lock)
 }
 
 impl NetworkFile {
-    /// The domain of a network whose containers an earlier release has connected. That has listed all names of a
-    /// container, and then all again with the domain.
+    /// Infers the network's domain from the names that 0.1.0 or earlier has written. These releases listed each name of
+    /// a container twice: `web,db,web.DOMAIN,db.DOMAIN`.
     #[must_use]
     pub fn domain_of_earlier_release(&self) -> Option<String> {
         self.containers().filter(|container| container.is_local).find_map(|container| {
@@ -100,10 +100,7 @@ impl NetworkFile {
 }
 
 impl Directory {
-    /// Takes over the files with the containers on other hosts, of which 1d1cf5d had one for each network.
-    ///
-    /// # Errors
-    /// If a file cannot be read, written or deleted.
+    /// Converts 0.1.0-beta's lists of remote containers from one file per network to one file per host.
     pub fn take_over_remote(&self) -> Result<(), KernelError> {
         let directory = self.path().join("remote");
         for network in list(&directory)? {
