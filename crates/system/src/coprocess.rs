@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 use crate::process::{self, Call};
 
-/// A running child. It has the stderr of this process, and is killed when it is dropped.
+/// A running child process that serves requests. It shares this process's stderr, and is killed on drop.
 #[derive(Debug)]
 pub struct Coprocess {
     child: Child,
@@ -15,9 +15,6 @@ pub struct Coprocess {
 
 impl Coprocess {
     /// Starts a program. The input and the limits of `call` are not used.
-    ///
-    /// # Errors
-    /// If it cannot be started.
     pub fn start(call: &Call<'_>) -> io::Result<Self> {
         let mut child = process::start(call, Stdio::inherit())?;
         match (child.stdin.take(), child.stdout.take()) {
@@ -40,7 +37,7 @@ impl Coprocess {
 
 impl Drop for Coprocess {
     fn drop(&mut self) {
-        // Ignore errors: it may have ended already.
+        // Ignore errors: the child may have exited already.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

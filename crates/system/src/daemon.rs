@@ -22,11 +22,11 @@ use crate::user_namespace::is_in_user_namespace;
 
 /// How long a daemon may need to start. With 1,000 sandboxes, the resolver needs half a second.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two tests whether a daemon is ready.
+/// How often a starting daemon is polled for readiness.
 const READY_INTERVAL: Duration = Duration::from_millis(1);
-/// How often a daemon looks whether its binary was replaced.
+/// How often a daemon checks whether its binary was replaced.
 pub const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
-/// The only variables that a daemon inherits. `systemd-run --user` needs them.
+/// The only environment variables that a daemon inherits. `systemd-run --user` needs them.
 const INHERITED_VARIABLES: [&str; 2] = ["XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS"];
 
 /// Whether systemd runs (`sd_booted(3)`).
@@ -44,13 +44,13 @@ pub fn is_started_on_demand() -> bool {
 /// A daemon that runs as long as containers need it.
 #[derive(Debug, Clone, Copy)]
 pub struct Daemon<'a> {
-    /// Its name in the log, and the prefix of its systemd unit.
+    /// The daemon's name in the log, and the prefix of its systemd unit.
     pub name: &'a str,
-    /// Its binary.
+    /// The path of the daemon's binary.
     pub program: &'a Path,
-    /// Its arguments.
+    /// The daemon's command line arguments.
     pub arguments: &'a [&'a str],
-    /// The file for its log, if it is no systemd service.
+    /// The daemon's log file, which is used unless it runs as a systemd service.
     pub log: &'a Path,
 }
 
@@ -58,7 +58,7 @@ impl Daemon<'_> {
     /// Starts the daemon in the background, and waits until `is_ready` returns true.
     ///
     /// # Errors
-    /// If it does not start. The error has what it has printed.
+    /// If the daemon does not start. The error contains the daemon's output.
     pub fn start(&self, mut is_ready: impl FnMut() -> bool) -> io::Result<()> {
         let program = std::path::absolute(self.program)?.into_os_string();
         let direct: Vec<OsString> = [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
@@ -72,10 +72,11 @@ impl Daemon<'_> {
         Err(io::Error::other(fs::read_to_string(self.log).unwrap_or_default().trim()))
     }
 
-    /// The command that gives the daemon a unit of its own. `None` without systemd.
+    /// Returns the `systemd-run` prefix that starts the daemon in its own unit, or `None` without systemd.
     ///
-    /// systemd ends all processes of a session or service with it. It starts a service again if it was killed, but a
-    /// service is in the namespaces of systemd. So from other namespaces, only a scope is possible.
+    /// Without its own unit, the daemon would be killed when the caller's session or service stops. A service is
+    /// preferred, because systemd restarts it after a crash. But a service runs in systemd's namespaces, so a caller in
+    /// other namespaces gets a scope.
     fn systemd_run(&self) -> Option<Vec<OsString>> {
         if !has_systemd() {
             return None;
@@ -111,7 +112,7 @@ impl Daemon<'_> {
         daemon.args(&command[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         daemon.env_clear().env(DAEMON_NAME, self.name);
         daemon.envs(INHERITED_VARIABLES.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
-        // In the runtime's working directory, it would prevent that its file system is unmounted.
+        // Leave the runtime's working directory, so that the daemon does not keep that file system busy.
         daemon.current_dir("/");
 
         // SAFETY: the function runs in the forked child before exec. It neither allocates nor takes a lock.
@@ -120,11 +121,11 @@ impl Daemon<'_> {
     }
 }
 
-/// Runs in the child before exec: it gets its own session, and inherits no descriptors, signal mask or OOM score.
+/// Gives a forked child its own session, and resets its descriptors, signal mask and OOM score. Runs before exec.
 pub(crate) fn detach() -> io::Result<()> {
     nix::unistd::setsid()?;
     SigSet::empty().thread_set_mask()?;
-    // Ignore errors: only a privileged process may lower the score.
+    // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
     prepare_child(None)
@@ -146,15 +147,15 @@ fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> 
     Ok(true)
 }
 
-/// The binary that has replaced that of this process.
+/// A new binary that was installed over the binary of this process.
 #[derive(Debug)]
 pub struct NewBinary {
     path: PathBuf,
-    /// What it prints for `--version`.
+    /// The first line of the new binary's `--version` output.
     pub version: String,
 }
 
-/// Calls `notify` once, in another thread, when the binary of this process was replaced by one of cnm that works.
+/// Starts a thread that calls `notify` once, when this process's binary has been replaced by a working cnm binary.
 pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let path = own_path().filter(|path| path.is_absolute()).map(Path::to_owned).or_else(|| env::current_exe().ok());
     let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
@@ -184,7 +185,8 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     }
 }
 
-/// The first line of `--version`. `None` if the binary is incomplete or for another machine.
+/// Returns the first line of `PROGRAM --version`, or `None` if that fails, for example because the binary is incomplete
+/// or for another architecture.
 fn read_version(program: &Path) -> Option<String> {
     let limits = Limits { time: Some(START_TIMEOUT), ..Limits::default() };
     let output = process::run(&Call { arguments: &["--version"], limits, ..Call::new(program) }).ok()?;
@@ -196,8 +198,8 @@ fn read_version(program: &Path) -> Option<String> {
 }
 
 impl NewBinary {
-    /// Executes the binary in place of this process, with the same arguments. It inherits `descriptors`. Returns only
-    /// if that fails.
+    /// Replaces this process with the new binary, which gets the same arguments and inherits `descriptors`. Returns
+    /// only if exec fails.
     #[must_use]
     pub fn execute(&self, descriptors: &[BorrowedFd<'_>]) -> io::Error {
         log::info(format!("executing the new {}: {}", self.path.display(), self.version));

@@ -1,4 +1,4 @@
-//! Whether Docker is about to decide on the policy of its chain `FORWARD` for IPv6.
+//! Detects that Docker is starting, and has yet to choose the policy of the IPv6 chain `FORWARD`.
 
 use std::fs;
 
@@ -7,8 +7,8 @@ use crate::programs::systemctl;
 
 /// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
 ///
-/// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. The order of units cannot
-/// ensure that, because Docker needs `overlay-agent` and the network driver while it starts.
+/// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. Ordering cnm's units after
+/// Docker is not possible, because Docker needs `overlay-agent` and the network driver while it starts.
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
     let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");
@@ -19,9 +19,10 @@ pub fn must_delay_ipv6_forwarding() -> bool {
     systemctl(&["show", "--property=ActiveState,Job", "docker.service"]).is_ok_and(|output| is_starting(&output))
 }
 
-/// Whether the output of `systemctl show` is that of a unit which starts.
+/// Whether the output of `systemctl show` describes a unit that is starting.
 ///
-/// A unit that waits for others is inactive, but has a job. Between two attempts, it is activating without a job.
+/// A unit that waits for its dependencies is inactive, but has a job. Between two restarts, it is activating without a
+/// job.
 fn is_starting(properties: &str) -> bool {
     properties.lines().any(|line| match line.split_once('=') {
         Some(("ActiveState", state)) => state == "activating",

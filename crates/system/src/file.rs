@@ -44,7 +44,7 @@ pub fn replace(
     }
 
     if written.is_err() {
-        // Ignore a second error: the first one is more useful.
+        // Ignore a failed clean-up: the write error is more useful.
         let _ = fs::remove_file(temporary);
     }
     written
@@ -62,7 +62,7 @@ pub fn shrink(path: &Path, content: &[u8]) -> io::Result<()> {
         return Err(ErrorKind::StorageFull.into());
     }
 
-    // If this process is killed before the truncation, no part of an old line stays.
+    // Pad with newlines, so that no fragment of an old line remains if this process is killed before the truncation.
     let mut padded = content.to_vec();
     padded.resize(length, b'\n');
     file.write_all(&padded)?;
@@ -89,9 +89,6 @@ fn write_then_rename(
 }
 
 /// Creates a directory and its parents.
-///
-/// # Errors
-/// If it cannot be created.
 pub fn create_directory(path: &Path, access: Access, durability: Durability) -> io::Result<()> {
     let mode = if access == Access::Private { 0o700 } else { 0o777 };
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
@@ -106,9 +103,6 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// Deletes a file. It is no error if the file does not exist.
-///
-/// # Errors
-/// If it cannot be deleted.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
@@ -123,18 +117,15 @@ pub fn is_same_file(first: &Path, second: &Path) -> bool {
     identity(first).is_some_and(|first| Some(first) == identity(second))
 }
 
-/// The size and the modification time of a file. They are equal for its links, and for the copies of a binary that one
-/// `cnm install` has written. Overwriting a copy changes them.
+/// Returns a file's size and modification time (seconds, nanoseconds), to recognise copies of a binary. All copies that
+/// one `cnm install` has written have the same values, until a copy is overwritten.
 #[must_use]
 pub fn copy_identity(file: &fs::Metadata) -> (u64, i64, i64) {
     (file.size(), file.mtime(), file.mtime_nsec())
 }
 
-/// The names of all files in a directory, sorted. Empty if the directory does not exist. Names that are not UTF-8 are
-/// skipped.
-///
-/// # Errors
-/// If the directory cannot be read.
+/// Returns the names of all files in a directory, sorted. Empty if the directory does not exist. Names that are not
+/// UTF-8 are skipped.
 pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

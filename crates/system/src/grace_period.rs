@@ -1,8 +1,8 @@
-//! Lets a short-lived process end before the kernel's RCU grace periods do.
+//! Lets a short-lived process exit without waiting for the kernel's RCU grace periods.
 //!
-//! After a link or a firewall rule is gone, the kernel waits 10 to 30 ms until it frees the memory. It does so in the
-//! system call that deletes the link, and when a netfilter socket is closed. Both functions here return `None` if they
-//! cannot delegate the wait. Then the caller waits.
+//! After a link or a firewall rule is deleted, the kernel waits 10 to 30 ms before it frees the memory. This blocks the
+//! system call that deletes the link, or the close(2) of the netfilter socket. [`send_in_child`] and
+//! [`ParkedSocket::new`] delegate the wait. If they return `None`, the caller has to wait itself.
 
 use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -23,14 +23,14 @@ const REAPERS: [&str; 6] = ["systemd", "tini", "catatonit", "docker-init", "podm
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Switches this module on. Only for a process that has one thread and ends soon, because it does not reap the children
-/// of [`send_in_child`].
+/// Allows this process to delegate the wait for RCU grace periods. Call it only in a single-threaded process that exits
+/// soon, because nothing reaps the children of [`send_in_child`].
 pub fn leave_to_others() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Sends a message in a child process, which ends when the kernel returns. Returns a descriptor that is readable when
-/// the child has ended, whether it has sent the message or not.
+/// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller. Returns a pidfd that
+/// becomes readable when the child has exited, whether it has sent the message or not.
 ///
 /// The child closes all other descriptors first, so it holds no lock, and no pipe of the container runtime.
 #[must_use]
@@ -49,7 +49,7 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
             return pidfd(u32::try_from(child).ok()?);
         }
 
-        // If the parent is killed, its locks are free, and the message must not be sent any more.
+        // The child must die with the parent: once the parent's locks are released, sending the message is not safe.
         if prepare_child(Some(parent)).is_ok()
             && libc::dup2(socket, 0) == 0
             && libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0) == 0
@@ -60,27 +60,29 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
     }
 }
 
-/// Whether the first process of this PID namespace is known to reap orphans. In a container, it may be any program.
+/// Whether PID 1 of this PID namespace is known to reap orphans. In a container, PID 1 may be any program.
 fn are_orphans_reaped() -> bool {
     if fs::metadata("/proc/self/ns/pid").is_ok_and(|namespace| namespace.ino() == INITIAL_PID_NAMESPACE) {
         return true;
     }
-    // `/proc` may be that of another PID namespace.
+    // Trust `/proc/1` only if `/proc` was mounted for this PID namespace.
     fs::read_link("/proc/self").is_ok_and(|pid| pid == Path::new(&std::process::id().to_string()))
         && fs::read_to_string("/proc/1/comm").is_ok_and(|name| REAPERS.contains(&name.trim_end()))
 }
 
-/// A second reference to a socket, which a thread of the kernel closes after this value is dropped.
+/// An extra reference to a socket, so that a kernel thread does the slow final close after this value is dropped.
 ///
-/// It is in the queue of a Unix socket, together with that socket itself. Nothing can reach such a cycle, so the
-/// kernel's garbage collector removes it. Before Linux 6.9, the collector runs in the process that drops this value.
+/// The reference is sent (`SCM_RIGHTS`) into the queue of a Unix socket, together with that Unix socket's own
+/// descriptor. After the drop, this cycle is unreachable, and the kernel's garbage collector closes both. Before Linux
+/// 6.9, the collector runs in the process that drops this value.
 #[derive(Debug)]
 pub struct ParkedSocket {
     _pair: (UnixDatagram, UnixDatagram),
 }
 
 impl ParkedSocket {
-    /// Parks a socket. Close the socket before the result is dropped: closing the last reference is what waits.
+    /// Creates the extra reference to `socket`. Close `socket` before dropping the result: whoever closes the last
+    /// reference waits for the grace period.
     #[must_use]
     pub fn new(socket: BorrowedFd<'_>) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {
@@ -90,7 +92,7 @@ impl ParkedSocket {
         let (receiver, sender) = UnixDatagram::pair().ok()?;
         let rights = ControlMessage::ScmRights(&[socket.as_raw_fd(), receiver.as_raw_fd()]);
         sendmsg::<()>(sender.as_raw_fd(), &[], &[rights], MsgFlags::MSG_DONTWAIT, None).ok()?;
-        // Closing the sender starts the collector, so the receiver is closed first.
+        // Drop the receiver first, because closing the sender triggers the kernel's garbage collector.
         Some(Self { _pair: (receiver, sender) })
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`process`] | starts a program and waits until it ends, with a timeout |
 //! | [`coprocess`] | a child that answers many requests |
-//! | [`grace_period`] | lets a process end before the kernel has freed what it has deleted |
+//! | [`grace_period`] | lets a process exit without waiting for RCU grace periods |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
 //! | [`docker_start`] | whether IPv6 forwarding must wait for Docker |
@@ -12,14 +12,14 @@
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
 //! | [`message`] | shortens long lists in messages |
-//! | [`running`] | finds and signals processes that this one has not started |
+//! | [`running`] | finds and signals processes that are not children of this process |
 //! | [`upgrade`] | starts a daemon of an earlier release again |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
-//! | [`text`] | reads files of settings as people save them |
+//! | [`text`] | reads configuration files in any usual encoding |
 //! | [`lock`] | file locks with a timeout |
-//! | [`user_namespace`] | keeps the files of a rootless runtime apart from those of root |
+//! | [`user_namespace`] | separates a rootless runtime's files from root's files |
 //! | [`wait`] | waits for a condition that no event reports |
-//! | [`progress`] | shows on a terminal how far a long command is |
+//! | [`progress`] | shows the progress of a long command on the terminal |
 //! | [`trace`] | `CNM_TRACE=1` prints each change and its duration |
 
 pub mod coprocess;

@@ -10,10 +10,10 @@ use nix::libc::LOG_DAEMON;
 
 /// The environment variable with the name of a daemon that [`Daemon::start`](crate::daemon::Daemon::start) has started.
 pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
-/// The log file of such a daemon is emptied at this size, because it is in memory and nothing rotates it.
+/// The size at which the log file of an on-demand daemon is truncated. The file is on a tmpfs, and nothing rotates it.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// How important a message is.
+/// The severity of a log message. The values are syslog's priorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     /// Something has failed.
@@ -22,7 +22,7 @@ pub enum Level {
     Warn = 4,
     /// A normal event.
     Info = 6,
-    /// For developers.
+    /// Details for developers.
     Debug = 7,
 }
 
@@ -52,7 +52,8 @@ pub fn info(message: impl Display) {
     write(Level::Info, message);
 }
 
-/// Logs a message, without the time: the journal adds it. Errors are ignored, because there is no other place for them.
+/// Logs a message without a timestamp, which the journal adds. Write errors are ignored, because they cannot be
+/// reported anywhere.
 ///
 /// If a plugin has started the daemon, and stderr is its log file, the message is also sent to syslog.
 pub fn write(level: Level, message: impl Display) {

@@ -20,12 +20,12 @@ use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 
-/// Pauses between attempts to start a program that is open for writing (`ETXTBSY`), in milliseconds. Like the reference
-/// plugins, we try six times in five seconds.
+/// Pauses between attempts to start a binary that is open for writing (`ETXTBSY`), in milliseconds. Like the reference
+/// plugins, cnm tries six times in five seconds.
 const BUSY_PAUSES: [u64; 5] = [20, 180, 800, 1500, 2500];
 
-/// The path with which this process was executed (`AT_EXECFN`, getauxval(3)). It may be relative, and the file may have
-/// been replaced since.
+/// Returns the path with which this process was executed (`AT_EXECFN`, getauxval(3)). It may be relative, and the file
+/// may have been replaced since.
 ///
 /// Unlike reading `/proc/self/exe` this needs no system call.
 #[must_use]
@@ -36,8 +36,8 @@ pub fn own_path() -> Option<&'static Path> {
     if text.is_null() {
         return None;
     }
-    // SAFETY: it is the address of a string that ends with NUL, also on the stack. Nothing changes it while the process
-    // runs.
+    // SAFETY: `AT_EXECFN` points to a NUL-terminated string on the initial stack, which nothing changes while the
+    // process runs.
     let bytes = unsafe { CStr::from_ptr(text) }.to_bytes();
     Some(Path::new(OsStr::from_bytes(bytes)))
 }
@@ -48,18 +48,18 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Executes a program in place of this process, which has the same terminal. Returns only if that fails.
+/// Replaces this process with a program (exec), which keeps the terminal. Returns only if exec fails.
 pub fn replace_process(program: impl AsRef<OsStr>, arguments: impl IntoIterator<Item = OsString>) -> io::Error {
     #[expect(clippy::disallowed_methods, reason = "it is no child")]
     Command::new(program).args(arguments).exec()
 }
 
-/// Limits for a child. It is killed if it exceeds one.
+/// Limits for a child process, which is killed if it exceeds any of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of stdout, and also of stderr.
+    /// The maximum number of bytes on stdout, and separately on stderr.
     pub output: usize,
-    /// Wall-clock time; `None` is no limit.
+    /// The timeout in wall-clock time. `None` means no timeout.
     pub time: Option<Duration>,
 }
 
@@ -78,16 +78,16 @@ pub struct Call<'a> {
     pub arguments: &'a [&'a str],
     /// Environment variables that are added to the inherited ones, or replace them.
     pub variables: &'a [(&'a str, &'a str)],
-    /// Input for its stdin. It is no error if the child does not read all of it.
+    /// The input for the child's stdin. The child need not read all of it.
     pub stdin: &'a [u8],
-    /// Its limits.
+    /// The child's timeout and output limit.
     pub limits: Limits,
-    /// It is not killed when this process ends. Signals that this process has blocked stay blocked.
+    /// Whether the child keeps running when this process exits. Such a child also inherits the blocked signals.
     pub outlives_parent: bool,
 }
 
 impl<'a> Call<'a> {
-    /// A call of `program` without arguments, input and timeout.
+    /// Creates a call of `program` without arguments, input or timeout.
     #[must_use]
     pub fn new(program: &'a Path) -> Self {
         Self { program, arguments: &[], variables: &[], stdin: &[], limits: Limits::default(), outlives_parent: false }
@@ -99,14 +99,14 @@ impl<'a> Call<'a> {
 pub struct Output {
     /// Exit status or signal.
     pub status: ExitStatus,
-    /// What it wrote to stdout.
+    /// What the child wrote to stdout.
     pub stdout: Vec<u8>,
-    /// What it wrote to stderr.
+    /// What the child wrote to stderr.
     pub stderr: Vec<u8>,
 }
 
 impl Output {
-    /// The exit status as text. It is the text that the reference plugins print: `exit status 1`, `signal: killed`.
+    /// Formats the exit status as the reference plugins do: `exit status 1`, `signal: killed`.
     #[must_use]
     pub fn ending(&self) -> String {
         match (self.status.code(), self.status.signal()) {
@@ -117,7 +117,7 @@ impl Output {
     }
 }
 
-/// The name that Go, and so the reference plugins, print for a signal.
+/// Returns the name that Go, and so the reference plugins, print for a signal.
 fn signal_name(number: i32) -> String {
     match Signal::try_from(number) {
         Ok(Signal::SIGKILL) => "killed".into(),
@@ -133,12 +133,12 @@ fn signal_name(number: i32) -> String {
 
 /// Runs a program and waits until it ends.
 ///
-/// It runs in the namespaces of the calling thread. The kernel kills it when this thread ends, not when the process
-/// ends.
+/// The child runs in the namespaces of the calling thread. The kernel kills it as soon as the calling thread exits
+/// (`PR_SET_PDEATHSIG`).
 ///
 /// # Errors
-/// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). If the
-/// program itself fails, that is in [`Output::status`].
+/// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). A non-zero
+/// exit status is not an error; see [`Output::status`].
 pub fn run(call: &Call<'_>) -> io::Result<Output> {
     restore_sigchld();
     let mut child = start(call, Stdio::piped())?;
@@ -155,9 +155,6 @@ pub fn run(call: &Call<'_>) -> io::Result<Output> {
 ///
 /// Children receive the signals. If the user presses Ctrl-C, the child ends, and this process removes what the child
 /// has created.
-///
-/// # Errors
-/// Never, on Linux.
 pub fn block_termination_signals() -> io::Result<()> {
     let signals = [Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGTERM];
     Ok(SigSet::from_iter(signals).thread_block()?)
@@ -185,8 +182,8 @@ pub(crate) fn start(call: &Call<'_>, stderr: Stdio) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Runs in the child before exec: it will be killed when the process `parent` ends, has no blocked signals and inherits
-/// no file descriptors except 0 to 2. Without `parent`, it keeps blocked signals.
+/// Prepares a forked child for exec, so that it inherits only the file descriptors 0 to 2. If `parent` is given, also
+/// unblocks all signals, and makes the kernel kill the child when that process exits.
 pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     if let Some(parent) = parent {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
@@ -194,12 +191,12 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
         if nix::unistd::getppid().as_raw().cast_unsigned() != parent {
             return Err(Errno::ESRCH.into());
         }
-        // Signals that this process has blocked stay blocked across exec.
+        // Unblock all signals, because exec preserves the signal mask.
         SigSet::empty().thread_set_mask()?;
     }
-    // Our own descriptors have FD_CLOEXEC. This is for those that the runtime has left open in this process. Ignore the
-    // error of kernels before 5.11, which do not have this flag. SAFETY: the call only sets a flag on descriptors; no
-    // memory is involved.
+    // Set FD_CLOEXEC on the descriptors that the runtime has leaked to this process; cnm's own have it already. Ignore
+    // the error of kernels before 5.11, which lack `CLOSE_RANGE_CLOEXEC`.
+    // SAFETY: the call only sets a flag on descriptors; no memory is involved.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     Ok(())
 }
@@ -222,7 +219,7 @@ fn restore_sigchld() {
 
 /// The pipes to a running child.
 struct Pipes<'a> {
-    /// The rest of the input.
+    /// The input that has not been written to the child yet.
     input: &'a [u8],
     stdin: Option<ChildStdin>,
     stdout: Option<ChildStdout>,
@@ -231,7 +228,7 @@ struct Pipes<'a> {
     pidfd: Option<OwnedFd>,
     stdout_bytes: Vec<u8>,
     stderr_bytes: Vec<u8>,
-    /// [`Limits::output`].
+    /// The maximum number of bytes on stdout or stderr, see [`Limits::output`].
     output_limit: usize,
     deadline: Option<Instant>,
 }
@@ -256,7 +253,7 @@ impl<'a> Pipes<'a> {
         Ok(pipes)
     }
 
-    /// stdin, stdout, stderr and the pidfd. `None` for each that is closed.
+    /// Returns the descriptors of stdin, stdout, stderr and the pidfd. A closed descriptor is `None`.
     fn descriptors(&self) -> [Option<BorrowedFd<'_>>; 4] {
         [
             self.stdin.as_ref().map(AsFd::as_fd),
@@ -288,30 +285,30 @@ impl<'a> Pipes<'a> {
         }
     }
 
-    /// Waits until one of the descriptors is ready, a signal arrives or the timeout is over. Returns which are
-    /// ready.
+    /// Waits until a descriptor is ready, a signal arrives or the timeout expires. Returns which of stdin, stdout,
+    /// stderr and the pidfd are ready.
     fn wait(&self) -> io::Result<[bool; 4]> {
         let descriptors = self.descriptors();
-        // Only stdin can be written to, and only the others can be read.
+        // One set of flags fits all descriptors: stdin only becomes writable, and the others only readable.
         let flags = PollFlags::POLLIN | PollFlags::POLLOUT;
         let mut polled: Vec<PollFd<'_>> = descriptors.iter().flatten().map(|fd| PollFd::new(*fd, flags)).collect();
         match poll(&mut polled, self.time_left()?) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        // Any event counts, also an error: the next read or write returns it.
+        // `POLLERR` and `POLLHUP` count as ready, too: the next read or write reports them.
         let mut ready = polled.iter().map(|polled| polled.any().unwrap_or(true));
         Ok(descriptors.map(|descriptor| descriptor.is_some() && ready.next().unwrap_or(false)))
     }
 
-    /// The rest of the timeout, for poll(2).
+    /// Returns the time until the deadline, as a timeout for poll(2).
     fn time_left(&self) -> io::Result<PollTimeout> {
         let Some(deadline) = self.deadline else { return Ok(PollTimeout::NONE) };
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the program took too long and was killed"));
         }
-        // Rounded up to milliseconds. Rounded down, poll(2) would return too early and be called again and again.
+        // Round up to milliseconds. Otherwise poll(2) would return just before the deadline, and the loop would spin.
         Ok(PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX))
     }
 
@@ -337,7 +334,7 @@ impl<'a> Pipes<'a> {
     }
 }
 
-/// Reads everything that a pipe has now. Closes it when the child has closed its end.
+/// Reads a pipe until it would block. Closes the pipe at the end of file.
 fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, limit: usize) -> io::Result<()> {
     let mut buffer = [0; 16 << 10];
     while let Some(open) = pipe {
@@ -358,8 +355,7 @@ fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, limit: usize) -> io::R
     Ok(())
 }
 
-/// A copy of a file descriptor that the parent of this process has left open, for example a socket on which systemd
-/// listens.
+/// Duplicates a file descriptor that this process has inherited, for example a listening socket from systemd.
 ///
 /// # Errors
 /// If there is no such descriptor.
@@ -371,7 +367,7 @@ pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
     }
 }
 
-/// Takes the file descriptors from 3 on that this process has inherited. Call it before anything else opens a file.
+/// Takes ownership of all inherited file descriptors above 2. Call this before anything else opens a file.
 #[must_use]
 pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
     let names = crate::file::file_names(Path::new("/proc/self/fd")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Programs of other packages: iptables, nft, busctl, systemd-run.
+//! Finds and runs external programs: iptables, nft, busctl, systemd-run.
 
 use std::ffi::OsStr;
 use std::io;
@@ -11,11 +11,11 @@ use model::KernelError;
 use crate::process::{self, Call, Limits};
 use crate::trace::Trace;
 
-/// iptables waits for its lock for ten seconds at most, and lists 100,000 rules in a few seconds.
+/// The limits for external programs. They suffice for iptables, which waits up to ten seconds for its lock, and lists
+/// 100,000 rules in a few seconds.
 const LIMITS: Limits = Limits { output: 256 << 20, time: Some(Duration::from_secs(60)) };
 
-/// Where programs for administrators are, which users often do not have in `PATH`, and the programs that podman runs.
-/// It has the format of `PATH`.
+/// The directories that are searched after `PATH`, which often lacks the `sbin` directories and podman's `libexec`.
 const USUAL_DIRECTORIES: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
     /usr/local/libexec/podman:/usr/local/lib/podman:/usr/libexec/podman:/usr/lib/podman";
 
@@ -28,10 +28,10 @@ fn search(path: &OsStr, name: &str) -> Option<PathBuf> {
         .find(|file| file.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0))
 }
 
-/// Finds a program.
+/// Finds a program in `PATH` or in the usual system directories.
 ///
 /// # Errors
-/// If it is not installed. The text says which `package` of Debian has it.
+/// If the program is not installed. The message suggests installing the Debian package `package`.
 pub fn find(name: &str, package: &str) -> Result<PathBuf, KernelError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     search(&path, name).ok_or_else(|| {
@@ -39,26 +39,20 @@ pub fn find(name: &str, package: &str) -> Result<PathBuf, KernelError> {
     })
 }
 
-/// Runs a program and returns what it printed.
+/// Runs a program, and returns its stdout.
 ///
 /// # Errors
-/// If it cannot be started or fails. The text has what it wrote to stderr.
+/// If the program cannot be started or fails. The message contains its stderr.
 pub fn run(program: &Path, arguments: &[&str], stdin: &str) -> Result<String, KernelError> {
     run_call(&Call { arguments, stdin: stdin.as_bytes(), limits: LIMITS, ..Call::new(program) })
 }
 
-/// Runs `systemctl`.
-///
-/// # Errors
-/// Those of [`find`] and [`run`].
+/// Runs `systemctl`, and returns its stdout.
 pub fn systemctl(arguments: &[&str]) -> Result<String, KernelError> {
     run(&find("systemctl", "systemd")?, arguments, "")
 }
 
-/// Like [`run`], with all options.
-///
-/// # Errors
-/// Those of [`run`].
+/// Runs a program with the environment and limits of `call`, and returns its stdout. Fails like [`run`].
 pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
     let what = || format!("run {}", call.program.display());
     let trace = Trace::start();
@@ -72,19 +66,17 @@ pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
     Err(KernelError::other(what(), format!("{}: {message}", output.ending())))
 }
 
-/// Whether a file is a binary of cnm. Those of all releases contain the path of the host lock. The file is not
-/// executed, because it may be anything.
-///
-/// # Errors
-/// If it cannot be read.
+/// Whether a file is one of cnm's binaries, which contain the path of the host lock in all releases. The file is only
+/// read, because an unknown file is not safe to execute.
 pub fn is_own_binary(path: &Path) -> io::Result<bool> {
     contains(path, crate::lock::HOST_LOCK)
 }
 
-/// Whether a file is the binary of a daemon of cnm. Those of all releases have a path that begins with `/run/cnm`.
+/// Whether a file is the binary of a cnm daemon. In all releases, these binaries contain the string `/run/cnm`.
 #[must_use]
 pub fn is_own_daemon(path: &Path) -> bool {
-    // The compiler must keep the string in one piece, because the daemon before this one searches for it.
+    // `black_box` keeps the string in one piece in the binary. During an upgrade, the old daemon searches the new
+    // binary for it.
     contains(path, std::hint::black_box("/run/cnm")).unwrap_or(false)
 }
 

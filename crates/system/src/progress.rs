@@ -6,34 +6,34 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Shorter commands show nothing.
+/// How long a command runs before its progress is shown.
 const DELAY: Duration = Duration::from_secs(2);
-/// How often the line is written again.
+/// How often the progress line is redrawn.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Erases from the cursor to the end of the line.
 const ERASE: &str = "\x1b[K";
 
-/// The position of a loop.
+/// How far one loop has got, for example `network 3 of 500`.
 struct Position {
     noun: &'static str,
     step: usize,
     steps: usize,
 }
 
-/// The loops that are running, the outermost first.
+/// Locks and returns the positions of the running loops, the outermost first.
 fn positions() -> MutexGuard<'static, Vec<Position>> {
     static POSITIONS: Mutex<Vec<Position>> = Mutex::new(Vec::new());
     POSITIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An iterator whose position is a part of the progress.
+/// An iterator that reports its position to the progress line.
 #[derive(Debug)]
 pub struct Counted<I> {
     items: I,
     depth: usize,
 }
 
-/// Counts the items of a loop. `noun` names one of them: `network 3 of 500`.
+/// Wraps a loop's items, so that the progress line counts them. With the `noun` "network", it shows `network 3 of 500`.
 pub fn count<I: ExactSizeIterator>(noun: &'static str, items: impl IntoIterator<IntoIter = I>) -> Counted<I> {
     let items = items.into_iter();
     let mut positions = positions();
@@ -59,11 +59,12 @@ impl<I> Drop for Counted<I> {
     }
 }
 
-/// Shows the progress on stderr until it is dropped.
+/// A guard that shows the progress line on stderr until the guard is dropped.
 #[derive(Debug)]
 pub struct Display(Option<(Sender<()>, JoinHandle<()>)>);
 
-/// Shows the progress after two seconds, if stderr is a terminal. Block signals before: a thread writes the line.
+/// Shows the progress after two seconds, if stderr is a terminal. Block signals before calling this, so that the new
+/// thread inherits the signal mask.
 #[must_use]
 pub fn show() -> Display {
     if !io::stderr().is_terminal() || std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb") {
@@ -85,7 +86,7 @@ pub fn show() -> Display {
     Display(thread::Builder::new().spawn(write_lines).ok().map(|thread| (stop, thread)))
 }
 
-/// The cursor stays at the beginning of the line, so that a warning overwrites it.
+/// Draws the progress line. The cursor returns to the first column, so that a warning overwrites the line.
 fn write_line(text: &str) {
     let _ = io::stderr().write_all(format!("{text}{ERASE}\r").as_bytes());
 }

@@ -15,55 +15,49 @@ pub use nix::sys::signal::Signal;
 use crate::file::{file_names, is_same_file};
 use crate::process::pidfd;
 
-/// How long a process may need to end.
+/// How long to wait for a process to exit after a signal.
 const END_TIMEOUT_MS: u16 = 10_000;
 
-/// A process. If it ends, its id may get a new meaning, but this value does not.
+/// A handle of a process. It holds a pidfd, so signals never reach another process that reuses the PID.
 #[derive(Debug)]
 pub struct RunningProcess {
     id: u32,
     pidfd: OwnedFd,
 }
 
-/// All processes.
-///
-/// # Errors
-/// If `/proc` cannot be read.
+/// Lists all processes in `/proc`.
 pub fn list() -> io::Result<impl Iterator<Item = RunningProcess>> {
     let names = file_names(Path::new("/proc"))?;
     Ok(names.into_iter().filter_map(|name| RunningProcess::open(name.parse().ok()?, &[])))
 }
 
 /// Finds the processes in this network namespace whose first arguments after the program's name are `arguments`.
-///
-/// # Errors
-/// If `/proc` cannot be read.
 pub fn find_by_arguments(arguments: &[&str]) -> io::Result<Vec<RunningProcess>> {
     Ok(list()?.filter(|process| process.has_arguments(arguments) && process.shares_namespace("net")).collect())
 }
 
 impl RunningProcess {
-    /// The process with this id, if its first arguments after the program's name are `arguments`.
+    /// Opens the process `id`. Returns `None` if it does not exist, or its arguments do not begin with `arguments`.
     #[must_use]
     pub fn open(id: u32, arguments: &[&str]) -> Option<Self> {
-        // Opened first: if the process ends while its files are read, signals do not reach another one with the same
-        // id.
+        // Open the pidfd before reading the arguments. If the PID is reused in between, signals cannot reach the new
+        // process.
         Some(Self { id, pidfd: pidfd(id)? }).filter(|process| arguments.is_empty() || process.has_arguments(arguments))
     }
 
-    /// The process id.
+    /// Returns the process id.
     #[must_use]
     pub const fn id(&self) -> u32 {
         self.id
     }
 
-    /// The path of one of its files in `/proc`.
+    /// Returns the path `/proc/PID/NAME`.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         format!("/proc/{}/{name}", self.id).into()
     }
 
-    /// Its arguments after the program's name.
+    /// Returns the process's arguments, without `argv[0]`.
     #[must_use]
     pub fn arguments(&self) -> Vec<OsString> {
         let line = fs::read(self.path("cmdline")).unwrap_or_default();
@@ -75,27 +69,27 @@ impl RunningProcess {
         self.arguments().get(..first.len()).is_some_and(|arguments| arguments == first)
     }
 
-    /// Whether it is in the same namespace as the calling thread. `kind` is a name in `/proc/PID/ns`.
+    /// Whether the process is in the same namespace as the calling thread. `kind` is a name in `/proc/PID/ns`.
     #[must_use]
     pub fn shares_namespace(&self, kind: &str) -> bool {
         is_same_file(&self.path(&format!("ns/{kind}")), Path::new(&format!("/proc/thread-self/ns/{kind}")))
     }
 
-    /// A field of `/proc/PID/status`. `None` if the process has ended.
+    /// Returns a field of `/proc/PID/status`. `None` if the process has ended.
     #[must_use]
     pub fn status(&self, field: &str) -> Option<String> {
         let status = fs::read_to_string(self.path("status")).ok()?;
         status.lines().find_map(|line| Some(line.strip_prefix(field)?.strip_prefix(':')?.trim().to_owned()))
     }
 
-    /// The path of its control group (cgroup v2).
+    /// Returns the path of the process's control group (cgroup v2).
     #[must_use]
     pub fn control_group(&self) -> Option<String> {
         let groups = fs::read_to_string(self.path("cgroup")).ok()?;
         groups.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
     }
 
-    /// The systemd service in which it runs.
+    /// Returns the name of the systemd service in which the process runs.
     #[must_use]
     pub fn service(&self) -> Option<String> {
         let groups = fs::read_to_string(self.path("cgroup")).ok()?;
@@ -106,10 +100,10 @@ impl RunningProcess {
             .map(Into::into)
     }
 
-    /// A copy of one of its file descriptors.
+    /// Duplicates one of the process's file descriptors with pidfd_getfd(2).
     ///
     /// # Errors
-    /// If it has no such descriptor, or this process may not trace it.
+    /// If the descriptor does not exist, or the caller lacks ptrace permission.
     pub fn descriptor(&self, number: RawFd) -> io::Result<OwnedFd> {
         // SAFETY: the call takes a descriptor that is open, and integers. A result that is not negative is a new
         // descriptor that nothing else owns.
@@ -122,7 +116,7 @@ impl RunningProcess {
     /// Sends a signal. It is no error if the process has ended.
     ///
     /// # Errors
-    /// If this process may not do that.
+    /// If the caller has no permission to signal the process.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         // SAFETY: the call takes a descriptor that is open, integers, and a null pointer, which means no further
         // information.
@@ -145,7 +139,7 @@ impl RunningProcess {
     /// Ends the process with a signal, and waits until it has ended.
     ///
     /// # Errors
-    /// If this process may not do that, or the process does not end in time.
+    /// If the caller has no permission to signal the process, or the process does not exit within ten seconds.
     pub fn end(&self, signal: Signal) -> io::Result<()> {
         self.signal(signal)?;
         let mut polled = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];

@@ -12,16 +12,17 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 use crate::file;
 
-/// What ends a request and a response.
+/// How the end of a request or response is marked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    /// A newline.
+    /// A newline ends the message.
     Line,
-    /// The end of the stream.
+    /// The sender ends the message by shutting down its side of the stream.
     Shutdown,
 }
 
-/// Sends a request, and returns the response. It is empty if the daemon has closed the connection without one.
+/// Sends a request, and returns the response. Returns an empty string if the daemon closes the connection without
+/// responding.
 ///
 /// # Errors
 /// If the connection breaks, or the daemon does not respond within the timeout.
@@ -30,7 +31,7 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
     let mut response = String::new();
     match framing {
         Framing::Line => {
-            // A line of JSON may be larger than the socket's buffer.
+            // The write can block, because a line of JSON may be larger than the socket's buffer.
             stream.set_write_timeout(Some(timeout))?;
             stream.write_all(format!("{request}\n").as_bytes())?;
             BufReader::new(stream).read_line(&mut response)?;
@@ -47,17 +48,17 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
 /// When [`listen`] replaces an existing socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replace {
-    /// For a daemon whose lock excludes a second instance. A killed instance may lose the lock before its socket is
-    /// closed.
+    /// Always replace the socket. For a daemon whose lock already excludes a second instance: a killed instance may
+    /// release the lock while its socket still accepts connections.
     Always,
-    /// If it refuses connections.
+    /// Replace the socket only if it refuses connections.
     IfStale,
 }
 
 /// Creates a socket to which only this user can connect.
 ///
 /// # Errors
-/// [`ErrorKind::AddrInUse`] if another process listens there, or if the socket cannot be created.
+/// [`ErrorKind::AddrInUse`] if another process listens at `path`.
 pub fn listen(path: &Path, replace: Replace) -> io::Result<UnixListener> {
     match replace {
         Replace::Always => file::remove(path)?,
@@ -76,7 +77,7 @@ pub fn listen(path: &Path, replace: Replace) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// The id of the process that has created the other end of a connection. `None` if it is in another PID namespace.
+/// Returns the PID of a connection's peer (`SO_PEERCRED`), or `None` if the peer is outside of this PID namespace.
 #[must_use]
 pub fn peer(stream: &UnixStream) -> Option<u32> {
     getsockopt(stream, PeerCredentials).ok()?.pid().try_into().ok().filter(|id| *id != 0)

@@ -1,14 +1,11 @@
-//! Reads files of settings as people save them: in other encodings, or with characters that were copied from a web
-//! page.
+//! Reads hand-edited configuration files, which may be in UTF-16 or Latin-1, or contain typographic characters that
+//! were copied from a web page.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
 /// Reads a file in UTF-8, UTF-16 or Latin-1, with or without a byte order mark.
-///
-/// # Errors
-/// If it cannot be read.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     fs::read(path).map(decode)
 }
@@ -18,7 +15,7 @@ fn decode(bytes: Vec<u8>) -> String {
         String::from_utf16_lossy(&bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
     };
     let text = match bytes[..] {
-        // Without a mark, the first character shows the byte order: settings begin in ASCII.
+        // Without a BOM, detect UTF-16 by the NUL byte of the first ASCII character.
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
         _ => {
@@ -31,7 +28,7 @@ fn decode(bytes: Vec<u8>) -> String {
 /// Parses a string. If that fails, parses it again with the ASCII characters in place of typographic ones.
 ///
 /// # Errors
-/// That of the second attempt.
+/// The error of the second attempt, if both fail.
 pub fn parse_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
     parse(text).or_else(|_| parse(&to_plain(text)))
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 pub struct Trace(Option<Instant>);
 
 impl Trace {
-    /// Begins to measure. Call this before the change.
+    /// Starts timing a change. Call this before making the change.
     #[must_use]
     pub fn start() -> Self {
         let is_enabled = std::env::var_os("CNM_TRACE").is_some_and(|value| !value.is_empty() && value != "0");

@@ -1,4 +1,4 @@
-//! Starts a daemon of 1d1cf5d or 22bfaad again with its new binary. Daemons of these releases do not notice an upgrade.
+//! Restarts a daemon of 0.1.0-beta or 0.1.0 with its new binary. Daemons of these releases do not notice an upgrade.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use nix::unistd::{Gid, Uid};
 use crate::daemon::detach;
 use crate::running::RunningProcess;
 
-/// The command that has started a process. It can be executed again when the process has ended.
+/// A command that restarts a process with the same arguments, environment, user and namespaces.
 #[derive(Debug)]
 pub struct Relaunch(Command);
 
@@ -24,9 +24,9 @@ struct Place {
     user: Uid,
     group: Gid,
     groups: Vec<Gid>,
-    /// The file `cgroup.procs` of its control group.
+    /// The file `cgroup.procs` of the process's control group.
     cgroup: Option<File>,
-    /// Those that are not the namespaces of this process. The user namespace comes first.
+    /// The namespaces that differ from the caller's namespaces. The user namespace comes first.
     namespaces: Vec<File>,
     directory: File,
 }
@@ -55,9 +55,6 @@ impl Relaunch {
     }
 
     /// Starts the process in the background.
-    ///
-    /// # Errors
-    /// If it cannot be started.
     pub fn start(mut self) -> io::Result<()> {
         self.0.spawn().map(drop)
     }
@@ -87,7 +84,8 @@ impl Place {
         })
     }
 
-    /// Moves this process there. It gives up the privileges of root before it enters a namespace of a user.
+    /// Enters the control group, the user and the namespaces of the old daemon. Drops root's privileges before entering
+    /// the namespaces of an unprivileged user.
     fn enter(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
             // Ignore errors: systemd deletes the control group of a scope when its last process has ended.

@@ -1,19 +1,21 @@
-//! Keeps the files of a rootless runtime apart from those of root.
+//! Separates a rootless runtime's files in `/run` from root's files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Whether root is another user outside of this user namespace (user_namespaces(7)).
+/// Whether this process runs in a user namespace with remapped user ids, as under a rootless runtime
+/// (user_namespaces(7)).
 #[must_use]
 pub fn is_in_user_namespace() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// The path at which this process has a lock, a socket or state of `/run`.
+/// Returns the path that this process must use for a lock, socket or state file in `/run`.
 ///
-/// RootlessKit gives a user a new `/run`, with a symbolic link to each entry of the host's. If one of them is in the
-/// way, the user's own entry is `NAME.rootless`. The links never change, so all processes of the user agree.
+/// RootlessKit gives a user a new `/run`, with a symbolic link to each entry of the host's `/run`. If `/run/NAME` is
+/// such a link, the result is in `/run/NAME.rootless` instead. The links never change, so all processes of the user get
+/// the same path.
 #[must_use]
 pub fn run_path(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();

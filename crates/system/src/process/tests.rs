@@ -83,7 +83,7 @@ fn nothing_but_the_three_descriptors_is_inherited() {
     let leak = nix::unistd::dup(&leak).unwrap();
     let output = run(&shell(&["-c", "exec ls /proc/self/fd"])).unwrap();
     drop(leak);
-    // ls opens 3 for the directory.
+    // Descriptor 3 is the directory that ls has opened.
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "0\n1\n2\n3\n");
 }
 
