@@ -1,4 +1,5 @@
-//! The requests of plugins, and namespaces that disappear without a request.
+//! The resolver's main loop: handles the plugins' requests on the control socket, and notices network namespaces that
+//! are deleted without DEL.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -27,11 +28,11 @@ use crate::upgrade;
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// The longest request, in bytes.
 const LONGEST: u64 = 1024;
-/// The pause after a change of mounts, because starting a container changes many.
+/// The minimum time between two reactions to mount changes. Starting one container changes many mounts.
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a connection that could not be accepted.
+/// The pause after accept(2) has failed on the control socket.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often to look for ended processes whose network namespaces have no mount.
+/// How often to check whether network namespaces without a visible mount still have a process.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
@@ -42,7 +43,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
-    // After the socket exists: a plugin that does not find it expects that the files are read later.
+    // Read the files only after creating the socket. A plugin that finds no socket sends no request, and relies on this
+    // scan.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(error);
     }
@@ -62,18 +64,19 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             }
         };
         let Ok((stream, _)) = accepted else {
-            // Too many files are open. Those that are answer queries nevertheless.
+            // The process is out of file descriptors. The DNS sockets that are already open keep working.
             sleep(PAUSE).await;
             continue;
         };
-        // One after the other: a request may change the sockets of another one. The plugin tells the user if it gets no
-        // answer.
+        // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the plugin
+        // reports a missing response.
         let _ = timeout(REQUEST_LIMIT, handle_request(stream, &sandboxes)).await;
     }
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
 }
 
+/// Reads one request from the control socket, executes it, and responds with `ok` or an error message.
 async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
     (&mut stream).take(LONGEST).read_to_string(&mut request).await?;
@@ -87,14 +90,15 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
         None if request.trim() == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
-    // Closes the sockets of tasks that were ended. A namespace exists as long as it has a socket.
+    // Yield, so that aborted tasks drop their sockets before the response. An open socket keeps its network namespace
+    // alive.
     for _ in 0..2 {
         yield_now().await;
     }
     stream.write_all(problem.as_deref().unwrap_or(OK).as_bytes()).await
 }
 
-/// Closes sockets when the mount of their network namespace has gone: a runtime may delete it without DEL.
+/// Closes a sandbox's sockets when its network namespace is unmounted. A runtime may delete the namespace without DEL.
 async fn close_unmounted(sandboxes: Rc<RefCell<Sandboxes>>) -> io::Result<()> {
     let changed = watch_mounts(File::open("/proc/self/mountinfo")?);
     loop {
@@ -104,12 +108,13 @@ async fn close_unmounted(sandboxes: Rc<RefCell<Sandboxes>>) -> io::Result<()> {
     }
 }
 
-/// Notifies the result when a mount has changed. A thread, because tokio cannot wait for this file without unsafe code.
+/// Returns a `Notify` that fires when a mount changes. It uses a thread, because tokio cannot poll `mountinfo` without
+/// unsafe code.
 fn watch_mounts(mounts: File) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     let notified = Arc::clone(&changed);
     std::thread::spawn(move || {
-        // The kernel reports each change once, as an exceptional condition.
+        // The kernel reports each mount change once, as `POLLPRI`.
         while poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], PollTimeout::NONE).is_ok() {
             notified.notify_one();
         }

@@ -1,7 +1,7 @@
-//! Decides when each upstream server is asked, and which response counts.
+//! Decides when to query each upstream server, and which response the client gets.
 //!
-//! The servers are asked in their order. If one is silent, the next is asked, too, and the first may still respond. The
-//! waiting times count from when a server became silent, so only the first queries wait for a dead one.
+//! The servers are queried in order. If a server does not respond in time, the next server is queried in parallel.
+//! Timeouts run from a server's first unanswered query, so only the first queries wait for a dead server.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -16,27 +16,28 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::message::Rcode;
 
-/// How long a server may need for a response. glibc and musl wait as long.
+/// The timeout for an upstream server's response. glibc and musl have the same timeout.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server is silent until the next one is asked, too.
+/// How long an upstream server may be unresponsive before the next server is queried, too.
 const NEXT_SERVER: Duration = Duration::from_secs(1);
-/// How long a server is silent until NXDOMAIN of a later one counts: the first may be that of a VPN, and know more
-/// names. Docker waits as long.
+/// How long an upstream server may be unresponsive before NXDOMAIN from a later server in the list is accepted. The
+/// earlier server may belong to a VPN, and know more names. Docker waits equally long.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long each query waits for a silent server before that. The server may have failed only for another name.
+/// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
+/// The server may have failed only for another name.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
 
-/// Sends a query to one server when it is first polled, and returns the response.
+/// A future that sends a query to one upstream server when it is first polled, and returns the response.
 pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 
-/// What earlier queries have shown about a server.
+/// How an upstream server has responded to earlier queries.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// When it got the first query after its last response.
+    /// When the first query since the server's last response was sent. `None` if no query was sent since then.
     silent_since: Cell<Option<Instant>>,
-    /// Whether a task waits for it to respond to a query that another server has answered.
+    /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether it has ever responded.
+    /// Whether the server has ever responded.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -49,7 +50,7 @@ impl Health {
 
 /// The exchange of one query with one server.
 pub(crate) struct Attempt {
-    /// The position of the server in its list.
+    /// The position of the server in the list of upstream servers. Lower is preferred.
     pub(crate) rank: usize,
     pub(crate) exchange: Exchange,
     pub(crate) health: Rc<Health>,
@@ -62,14 +63,14 @@ struct Pending {
     silent_since: Instant,
 }
 
-/// A response that counts only if no other server has a better one.
+/// An NXDOMAIN or error response, which the client gets only if no other server has a better response.
 struct Fallback {
     response: Vec<u8>,
-    /// Servers before this position may have a better one.
+    /// Servers with a lower rank than this are still waited for.
     rank: usize,
 }
 
-/// Asks the servers, and returns the best response. `None` if none has responded.
+/// Queries the upstream servers, and returns the best response, or `None` if no server has responded.
 pub(crate) async fn forward(attempts: Vec<Attempt>) -> Option<Vec<u8>> {
     let mut pending = Vec::new();
     let response = ask(attempts, &mut pending).await;
@@ -79,7 +80,7 @@ pub(crate) async fn forward(attempts: Vec<Attempt>) -> Option<Vec<u8>> {
     response
 }
 
-/// Asks the servers until a response counts. Leaves those that have not responded in `pending`.
+/// Queries the upstream servers until a response is acceptable. Leaves the unanswered attempts in `pending`.
 async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u8>> {
     let mut unsent = attempts.into_iter().peekable();
     let mut nxdomain: Option<Fallback> = None;
@@ -101,7 +102,7 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
                 rcode if rcode.is_failure() => failure = Some(Fallback { response, rank: usize::MAX }),
                 _ => return Some(response),
             },
-            // Nobody listens there, or there is no route.
+            // The server's port is closed or unreachable. Continue with the other servers.
             Some((_, Err(_))) => {}
             None if asks_next => pending.extend(unsent.next().map(Pending::new)),
             None => return nxdomain.or(failure).map(|fallback| fallback.response),
@@ -109,8 +110,8 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
     }
 }
 
-/// Waits until an exchange ends, and removes it. Returns its rank and its result, or `None` at the deadline. Without a
-/// deadline, it does not wait.
+/// Waits until an exchange finishes, removes it from `pending`, and returns its server's rank and its result. Returns
+/// `None` at the deadline, or at once if there is no deadline.
 async fn next_result(pending: &mut Vec<Pending>, deadline: Option<Instant>) -> Option<(usize, io::Result<Vec<u8>>)> {
     let first_result = poll_fn(|context| {
         for (position, server) in pending.iter_mut().enumerate() {
@@ -129,7 +130,8 @@ async fn next_result(pending: &mut Vec<Pending>, deadline: Option<Instant>) -> O
     Some((server.attempt.rank, result))
 }
 
-/// Goes on waiting for a server in the background, to notice that it works. One such task for each server is enough.
+/// Keeps waiting for a slow server's response in the background, to notice that the server works again. Starts at most
+/// one task per server.
 fn probe(Pending { attempt: Attempt { exchange, health, .. }, .. }: Pending) {
     if health.is_probed.replace(true) {
         return;
@@ -150,7 +152,7 @@ impl Pending {
         Self { attempt, sent, silent_since }
     }
 
-    /// Until when a worse response of another server is held back.
+    /// Returns until when this server is waited for, if another server has only sent NXDOMAIN or an error.
     fn end_of_patience(&self) -> Instant {
         (self.silent_since + PATIENCE).max(self.sent + MIN_PATIENCE)
     }

@@ -1,4 +1,4 @@
-//! What the fuzz target in `resolver/fuzz` runs. The tests run it with random input, too.
+//! The entry points for the fuzz target in `resolver/fuzz`. The unit tests call them with random input, too.
 
 use std::io;
 use std::rc::Rc;
@@ -31,7 +31,7 @@ thread_local! {
     };
 }
 
-/// Handles any message of a container, by UDP and by TCP.
+/// Handles arbitrary bytes as a container's query, once for UDP and once for TCP.
 ///
 /// # Panics
 /// If the response is too long, or does not belong to the query.

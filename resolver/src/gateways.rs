@@ -1,7 +1,8 @@
 //! The sockets at the gateways: the host's addresses in the networks.
 //!
-//! The host asks there, and containers whose queries no socket in their sandbox gets: virtual machines of Kata
-//! Containers, containers of earlier releases, and those that name the gateway of another host.
+//! These sockets serve the host itself, and containers whose queries miss the sockets in their sandbox: Kata
+//! Containers' virtual machines, containers of earlier releases, and containers that use another host's gateway as
+//! their DNS server.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,7 +19,7 @@ use crate::networks::Networks;
 use crate::upgrade;
 use crate::upstream::{PORT, Upstream};
 
-/// The file names of the networks that have each gateway.
+/// For each gateway address, the file names of the networks that use it.
 type NetworksByGateway = BTreeMap<IpAddr, Vec<String>>;
 
 /// The sockets at all gateways, and the rules that redirect queries to them.
@@ -26,9 +27,10 @@ pub(crate) struct Gateways {
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
     listeners: BTreeMap<IpAddr, Listener>,
-    /// `None` if the kernel has refused the rules. Then the sockets have port 53.
+    /// The rules that redirect port 53 to the sockets. `None` if the kernel has refused them; then the sockets bind
+    /// port 53.
     redirection: Option<GatewayRedirection>,
-    /// Whether the kernel has accepted the rules once, so that an error can pass.
+    /// Whether the kernel has ever accepted the rules. If so, a later error is treated as temporary.
     has_redirected: bool,
 }
 
@@ -43,7 +45,7 @@ impl Gateways {
         }
     }
 
-    /// The sockets at which queries arrive.
+    /// Returns the descriptors of the listening sockets at all gateways.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.listeners.values().flat_map(Listener::descriptors)
     }
@@ -52,8 +54,8 @@ impl Gateways {
         self.listeners.is_empty()
     }
 
-    /// Answers at the gateways of exactly the networks with these file names. A failure is only logged, because most
-    /// containers do not need these sockets.
+    /// Listens on the gateways of the networks with the file names `names`, and on no others. A failure is only logged,
+    /// because most containers do not need these sockets.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut Inherited) {
         let mut wanted = NetworksByGateway::new();
         let mut clients = GatewayClients::new();
@@ -87,7 +89,8 @@ impl Gateways {
         }
     }
 
-    /// Opens and closes sockets. If another program has the port, the next update tries it again.
+    /// Opens the sockets of the `wanted` gateways, and closes all others. If a port is in use, the next update tries
+    /// again.
     fn update_listeners(&mut self, wanted: &NetworksByGateway, inherited: &mut Inherited) {
         let port = if self.redirection.is_some() { REDIRECTED_PORT } else { PORT };
         self.listeners.retain(|gateway, _| wanted.contains_key(gateway));
@@ -106,7 +109,7 @@ impl Gateways {
         Handler::new(Place::Gateway, names.to_vec(), &self.networks, &self.upstream)
     }
 
-    /// Whether queries to the gateways reach the sockets.
+    /// Fails if the rules that redirect queries to the gateways' sockets are incomplete.
     pub(crate) fn check(&mut self) -> Result<(), String> {
         let Some(redirection) = &mut self.redirection else { return Ok(()) };
         let is_complete = redirection.check().map_err(|error| error.to_string())?;

@@ -14,9 +14,9 @@ use crate::network::Network;
 use crate::networks::Networks;
 use crate::upstream::{HealthByServer, Origin, PORT, Upstream};
 
-/// The queries of one container that may be forwarded at the same time. More get SERVFAIL. Docker has the same number.
+/// The maximum number of concurrently forwarded queries per container, as in Docker. Further queries get SERVFAIL.
 const MAX_FORWARDED: usize = 1024;
-/// The TCP connections of one container at the same time.
+/// The maximum number of concurrent TCP connections per container.
 const MAX_CONNECTIONS: usize = 100;
 
 /// Where the sockets of a handler are.
@@ -24,31 +24,31 @@ const MAX_CONNECTIONS: usize = 100;
 pub(crate) enum Place {
     /// In the network namespace of one container.
     Sandbox,
-    /// On the host, where each address is another container.
+    /// At a gateway address on the host. The source address of a query identifies the container.
     Gateway,
 }
 
-/// Handles the queries that arrive at some sockets.
+/// Handles the queries that arrive at the sockets of one sandbox or one gateway.
 #[derive(Debug)]
 pub(crate) struct Handler {
     place: Place,
-    /// The file names of the networks whose containers are known here.
+    /// The file names of the networks whose container names this handler resolves.
     network_names: RefCell<Vec<String>>,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The health of the servers that are asked from the sandbox.
+    /// The health of the upstream servers that are queried from inside the sandbox.
     health: HealthByServer,
     forwarded: Limit,
     connections: Limit,
 }
 
-/// What to do with a message.
+/// What the listener must do with a received DNS message.
 pub(crate) enum Reply {
     /// Send this response.
     Response(Vec<u8>),
     /// Wait for the upstream servers.
     Forward(Forwarding),
-    /// It is no query.
+    /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
 }
 
@@ -56,7 +56,8 @@ pub(crate) enum Reply {
 pub(crate) struct Forwarding {
     query: Rc<Query>,
     attempts: Vec<Attempt>,
-    /// The name exists, whatever they say.
+    /// Whether the name exists in a container network. If so, NXDOMAIN from an upstream server becomes an empty
+    /// response.
     name_exists: bool,
     _permit: Option<Permit>,
 }
@@ -74,19 +75,20 @@ impl Handler {
         })
     }
 
-    /// Changes the networks whose containers are known here.
+    /// Sets the networks whose container names this handler resolves.
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         *self.network_names.borrow_mut() = names;
     }
 
-    /// Counts a new TCP connection. `None` if its container has too many, or if it gets no responses here.
+    /// Returns a permit for a new TCP connection, or `None` if the client has too many connections or may not use this
+    /// resolver.
     pub(crate) fn admit_connection(&self, peer: SocketAddr) -> Option<Permit> {
         self.networks_of(peer)?;
         self.connections.acquire(self.client(peer))
     }
 
-    /// The networks whose names a client may ask for. `None` if it gets no responses: a gateway answers only the
-    /// containers of its networks, and the host.
+    /// Returns the networks whose names a client may resolve, or `None` if the client must be ignored. A gateway serves
+    /// only the containers of its networks, and the host.
     fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<Network>>> {
         let mut networks = self.networks.get_all(&self.network_names.borrow());
         if self.place == Place::Sandbox {
@@ -105,7 +107,8 @@ impl Handler {
         (self.place == Place::Gateway).then(|| peer.ip())
     }
 
-    /// Handles a message. `listening` is a socket of the network namespace in which it has arrived.
+    /// Decides how to respond to a DNS message. `listening` identifies the network namespace in which the message
+    /// arrived.
     pub(crate) fn reply(
         &self,
         message: &[u8],
@@ -119,7 +122,8 @@ impl Handler {
             Err(Invalid::NoQuery) => return Reply::Nothing,
             Err(Invalid::Rejected(response)) => return Reply::Response(response),
         };
-        // A forwarded query that has come back must not go round, and must not find the names of another network.
+        // A query that the resolver has forwarded to itself must not loop, and must not resolve the names of another
+        // network.
         if self.upstream.has_sent(&query, peer) {
             return self.reply_to_own_query(query, &networks);
         }
@@ -143,8 +147,9 @@ impl Handler {
 
     /// Handles a query that this process has forwarded to itself.
     ///
-    /// Many configurations name the gateway as their DNS server, although no server of the host listens there. Then the
-    /// host's upstream servers are asked, except those that may be a gateway again.
+    /// Many configurations name the gateway as their DNS server, although only this resolver listens on it. Such a
+    /// query goes to the host's upstream servers, except for the host's own non-loopback addresses, which could loop
+    /// again.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<Network>]) -> Reply {
         let uses_gateway_as_upstream = |network: &Rc<Network>| !network.internal && network.forwards_only_to_gateways();
         if self.place == Place::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
@@ -159,14 +164,16 @@ impl Handler {
             exchange: self.upstream.exchange(&query, server, Origin::Host),
             health: self.upstream.health.get(server),
         });
-        // The first query is counted for its container.
+        // No permit is needed: the original query already counts against its container's limit.
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
-    /// Chooses the upstream servers: those of the first network that has some, or those of the host.
+    /// Chooses the upstream servers for a query. The first network that configures servers wins; the default is the
+    /// host's servers.
     ///
-    /// The host asks nothing for a container that is only in internal networks. Their own servers are asked from the
-    /// sandbox, which reaches no more than the container does. The exception is a server at the network's gateway.
+    /// If all networks of a container are internal, its queries must not leave through the host. The configured servers
+    /// are then queried only from the sandbox, which reaches no more than the container does. The exception is a server
+    /// at the network's gateway.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<Network>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_confined = networks.iter().all(|network| network.internal);
         let with_servers =
@@ -181,13 +188,15 @@ impl Handler {
         for (rank, server) in servers.into_iter().enumerate() {
             let attempt =
                 |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
-            // A macvlan container cannot reach its host, and queries to a gateway are redirected in the sandbox.
+            // Query a server on this host from the host's namespace: a macvlan container cannot reach its host, and the
+            // sandbox redirects queries for a gateway back to this resolver.
             let is_gateway = with_servers.is_some_and(|network| network.servers.contains(&server.ip()));
             let is_host = || is_gateway || !is_confined && linux::is_own_address(server.ip()) == Ok(true);
             if with_servers.is_some() && self.place == Place::Sandbox && !is_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening.clone()), Rc::clone(&health)));
-                // Only the host may reach the server, for example if the network has no masquerading.
+                // Fall back to the host's namespace: the sandbox may be unable to reach the server, for example without
+                // masquerading.
                 if !is_confined && !health.is_reachable.get() {
                     fallbacks.push(attempt(Origin::HostInstead(health), self.upstream.health.get(server)));
                 }
@@ -201,10 +210,11 @@ impl Handler {
 }
 
 impl Forwarding {
-    /// Asks the upstream servers, and returns the response for the client.
+    /// Queries the upstream servers, and returns the response for the client.
     pub(crate) async fn response(self) -> Vec<u8> {
         match forward(self.attempts).await {
-            // A client would conclude that the name has no addresses either (RFC 8020).
+            // Hide NXDOMAIN for a container's name: the client would conclude that the name has no addresses either
+            // (RFC 8020).
             Some(response) if self.name_exists && Rcode::of(&response) == Rcode::NXDOMAIN => {
                 self.query.response(Rcode::NOERROR, &[])
             }

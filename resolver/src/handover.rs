@@ -13,21 +13,21 @@ use nix::sys::socket::{SockType, getsockopt, sockopt};
 /// address.
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
-    /// The directory whose lock it has held.
+    /// The open DNS directory, on which the previous resolver held its flock(2).
     pub(crate) lock: Option<File>,
     udp: HashMap<(u64, SocketAddr), UdpSocket>,
     tcp: HashMap<(u64, SocketAddr), TcpListener>,
 }
 
 impl Inherited {
-    /// Sorts the descriptors of the previous resolver, and closes those that are not needed.
+    /// Indexes the previous resolver's lock and sockets, and closes its other descriptors.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
         for file in descriptors.into_iter().map(File::from) {
             if file.metadata().is_ok_and(|metadata| metadata.is_dir()) {
                 inherited.lock = Some(file);
             } else {
-                // An error means that it is no IP socket.
+                // Ignore errors: they mean that the descriptor is not an IP socket.
                 let _ = inherited.add_socket(file.into());
             }
         }
@@ -46,7 +46,7 @@ impl Inherited {
         Ok(())
     }
 
-    /// Whether a socket has this address in the network namespace of the calling thread.
+    /// Whether an inherited UDP socket is bound to `address` in the calling thread's network namespace.
     pub(crate) fn has_socket_at(&self, address: SocketAddr) -> bool {
         self.current_netns().is_some_and(|netns| self.udp.contains_key(&(netns, address)))
     }
@@ -61,8 +61,8 @@ impl Inherited {
         self.tcp.remove(&(self.current_netns()?, address))
     }
 
-    /// The inode of the calling thread's network namespace. `None` if there are no sockets, which saves an ADD the
-    /// time.
+    /// Returns the inode of the calling thread's network namespace. Returns `None` if no inherited socket is left,
+    /// which saves each ADD a stat(2).
     fn current_netns(&self) -> Option<u64> {
         if self.udp.is_empty() && self.tcp.is_empty() {
             return None;

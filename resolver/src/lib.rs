@@ -1,4 +1,4 @@
-//! The program `cnm-resolver`: containers ask it for names at 127.0.0.11, as in Docker.
+//! The daemon `cnm-resolver`: the DNS server that containers reach at 127.0.0.11, as in Docker.
 //!
 //! One process on the host answers in all sandboxes. It has sockets in their network namespaces, so it works in every
 //! kind of network, and no firewall of the host is in between.
@@ -7,20 +7,20 @@
 //! |---|---|
 //! | `control` | the requests of plugins; ends the process when no container is left |
 //! | `sandboxes` | opens and closes the sockets in the sandboxes |
-//! | `redirection` | which addresses of a sandbox lead to them |
+//! | `redirection` | redirects a sandbox's queries to the resolver's sockets |
 //! | `gateways` | the sockets at the host's addresses in the networks |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
-//! | `limit` | counts what each client uses |
+//! | `limit` | limits each client's concurrent queries and connections |
 //! | `message` | parses queries and builds responses |
-//! | `lookup` | decides a query from the names of containers |
+//! | `lookup` | looks up a query among the names of containers |
 //! | `network` | the containers of one network, by name and address |
-//! | `networks` | keeps them equal to the files that plugins and `overlay-agent` write |
+//! | `networks` | reloads the networks from the files that plugins and `overlay-agent` write |
 //! | `upstream` | the upstream servers, and the exchange with one of them |
-//! | `forward` | when each upstream server is asked, and which response counts |
+//! | `forward` | when to query each upstream server, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
 //! | `handover` | takes over the sockets of the resolver that ran before an upgrade |
-//! | `upgrade` | replaces the resolver of 22bfaad, and gives way to it after a downgrade |
+//! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
 
 #![forbid(unsafe_code)]
 
@@ -59,12 +59,12 @@ use crate::handover::Inherited;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
 const MOST_FILES: rlim_t = 1 << 20;
-/// How long another instance may need to end.
+/// How long to wait for another resolver process to exit and release its lock.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two attempts to take its lock. flock(2) has no timeout.
+/// How often the resolver's lock is polled, because flock(2) has no timeout.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs the program until no container needs it.
+/// Runs the resolver until no container needs it.
 #[must_use]
 pub fn main() -> ExitCode {
     if let Some(argument) = std::env::args().nth(1) {
@@ -95,8 +95,8 @@ fn println_or_ignore(line: &str) {
 
 fn run() -> io::Result<()> {
     let mut descriptors = system::process::take_inherited_descriptors();
-    // Each sandbox needs four sockets, and the usual limit is 1,024 files. Root can raise it; root of a user namespace
-    // only up to the hard limit.
+    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. Root in a user namespace
+    // cannot exceed the hard limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
@@ -109,12 +109,12 @@ fn run() -> io::Result<()> {
         Some(file) => file,
         None => File::open(directory.path())?,
     };
-    // The lock prevents that two resolvers run.
+    // Exit if another resolver keeps holding the lock.
     if !wait_until(END_TIMEOUT, LOCK_INTERVAL, || lock_file.try_lock().is_ok()) {
         return Ok(());
     }
 
-    // Before the first thread is started: each thread has its own capabilities.
+    // Drop the capabilities before starting any thread, because they are per thread.
     if let Err(error) = privileges::drop_unneeded() {
         log::warn(format!("cannot drop capabilities: {error}"));
     }

@@ -1,11 +1,12 @@
-//! Counts what each client uses at the same time, so that one cannot prevent that others get responses.
+//! Limits each client's concurrent queries and connections, so that one client cannot starve the others.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-/// A client: its address, or `None` for all programs of a sandbox, which can send from any address.
+/// Identifies a client: the source address at a gateway, or `None` in a sandbox. A whole sandbox counts as one client,
+/// because its processes can send from any address.
 pub(crate) type Client = Option<IpAddr>;
 
 /// How many permits each client may have.
@@ -15,7 +16,7 @@ pub(crate) struct Limit {
     used: Rc<RefCell<BTreeMap<Client, usize>>>,
 }
 
-/// One use of a [`Limit`]. It ends when this value is dropped.
+/// One unit of a client's [`Limit`], which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     client: Client,

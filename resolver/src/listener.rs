@@ -1,4 +1,4 @@
-//! Sockets at which queries arrive.
+//! Receives DNS queries on UDP and TCP sockets, and sends the responses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,24 +16,24 @@ use crate::handler::{Handler, Reply};
 use crate::handover::Inherited;
 use crate::message::Transport;
 
-/// The port to which queries are redirected, so that another DNS server can use port 53 of all addresses. No program
-/// uses this one: IANA has reserved it.
+/// The port to which queries are redirected, so that another DNS server can still bind `0.0.0.0:53`. IANA has reserved
+/// port 253, so no other program uses it.
 pub(crate) const REDIRECTED_PORT: u16 = 253;
 /// The longest query that is received by UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a query.
 const IDLE: Duration = Duration::from_secs(10);
-/// The pause after an error of the socket, so that a permanent one does not fill a processor.
+/// The pause after a socket error, so that a permanent error does not cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A UDP and a TCP socket with the same port, which nobody reads yet.
+/// A bound UDP socket and a bound TCP socket for DNS, which no task serves yet.
 #[derive(Debug)]
 pub(crate) struct Sockets {
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
 }
 
-/// Two tasks that answer queries. They end when this value is dropped.
+/// The two tasks that serve a UDP socket and a TCP socket. They are aborted on drop.
 pub(crate) struct Listener {
     handler: Rc<Handler>,
     udp: Rc<UdpSocket>,
@@ -48,19 +48,19 @@ impl Drop for Listener {
 }
 
 impl Listener {
-    /// Its sockets.
+    /// Returns the descriptors of the UDP socket and the TCP socket.
     pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.udp.as_fd(), self.tcp.as_fd()]
     }
 
-    /// Changes the networks whose names are known here.
+    /// Sets the networks whose container names this listener resolves.
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         self.handler.set_networks(names);
     }
 }
 
 impl Sockets {
-    /// Opens the sockets in the network namespace of this thread.
+    /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Self> {
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
@@ -89,9 +89,9 @@ impl Sockets {
 }
 
 async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
-    // Other tasks do not own the socket: it must be closed at once when the sandbox is deleted.
+    // Other tasks get only a weak reference, so that the socket closes at once when the sandbox is deleted.
     let listening = Rc::downgrade(&socket);
-    // Dropping it ends the forwarded queries.
+    // Dropping the set aborts the queries that are still being forwarded.
     let mut forwarded = JoinSet::new();
     let mut buffer = vec![0; MAX_UDP_QUERY];
     loop {
@@ -116,13 +116,14 @@ async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
     }
 }
 
-/// Sends a response if the socket has room for it. Otherwise the client asks again, and others need not wait for it.
+/// Sends a response without blocking. If the socket's buffer is full, drops the response: the client retries, and other
+/// clients are not delayed.
 fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
     let _ = sendto(socket.as_raw_fd(), response, &SockaddrStorage::from(peer), MsgFlags::empty());
 }
 
 async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handler: Rc<Handler>) {
-    // Dropping it closes the connections.
+    // Dropping the set closes all connections.
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {

@@ -1,4 +1,4 @@
-//! Decides a query from the names of containers.
+//! Looks up a query among the names of containers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
@@ -8,12 +8,12 @@ use rand::seq::SliceRandom;
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
 use crate::network::{Address, Network};
 
-/// What the names of containers say about a query.
+/// The result of looking up a query among the names of containers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// This is the response.
+    /// The complete response for the client. No upstream server is needed.
     Response(Vec<u8>),
-    /// The name exists here, but an upstream server may have its records of this type.
+    /// The name exists in a container network, but an upstream server may have records of the requested type.
     OtherRecords,
     /// Only an upstream server can know the name.
     Unknown,
@@ -52,10 +52,10 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<Network>]) -> Lookup {
     }
 }
 
-/// The records for the addresses of the wanted family.
+/// Returns the A or AAAA records that the query asks for.
 ///
-/// Clients use the first address. So the containers of this host come first, then those of the nearer hosts. Each group
-/// is in random order.
+/// Clients use the first address. So local containers come first, then remote containers by the distance of their host.
+/// Equally near containers are shuffled.
 fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>> {
     let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
     let mut addresses = addresses.iter().filter(is_wanted).peekable();
@@ -76,7 +76,7 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
     records
 }
 
-/// The address in a name for reverse lookups: `2.0.1.10.in-addr.arpa`, or 32 digits and `ip6.arpa`.
+/// Parses the address in the name of a reverse lookup: `2.0.1.10.in-addr.arpa`, or 32 hex digits and `ip6.arpa`.
 fn reverse_address(name: &str) -> Option<IpAddr> {
     if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
         let octets: Vec<u8> = octets.rsplit('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;

@@ -1,20 +1,20 @@
 //! DNS messages (RFC 1035): parses queries and builds responses.
 //!
-//! Only the header, the question and an OPT record are read, and no compression pointer is followed. So the time for a
-//! message does not depend on its length, and record types need not be known.
+//! Only the header, the question section and an OPT record are read, and no compression pointer is followed. So the
+//! parsing time does not depend on a message's length, and unknown record types do no harm.
 
 use std::net::IpAddr;
 
-/// The length of the header.
+/// The length of the DNS header, in bytes.
 const HEADER: usize = 12;
-/// The longest query, in bytes. Only updates and key exchanges are longer than some hundred.
+/// The longest accepted query, in bytes. Only dynamic updates and key exchanges exceed a few hundred bytes.
 const MAX_QUERY: usize = 16 << 10;
-/// The longest name in a message, and the longest of its labels.
+/// The maximum length of an encoded domain name, in bytes.
 const MAX_NAME: usize = 255;
 const MAX_LABEL: u8 = 63;
-/// The longest response by UDP, if the query does not accept more.
+/// The maximum size of a UDP response without EDNS.
 const PLAIN_UDP: u16 = 512;
-/// The longest response by UDP that is not fragmented on its way. It is sent if the query accepts it (EDNS).
+/// The maximum size of a UDP response with EDNS. This size avoids IP fragmentation.
 const LONG_UDP: u16 = 1232;
 /// The length of a record before its data: name (a pointer to the question), type, class, time to live, length.
 const RECORD: usize = 12;
@@ -42,12 +42,12 @@ pub(crate) const A: u16 = 1;
 pub(crate) const PTR: u16 = 12;
 pub(crate) const AAAA: u16 = 28;
 const OPT: u16 = 41;
-/// All types, or all classes.
+/// The wildcard for the record type or the class in a query.
 pub(crate) const ANY: u16 = 255;
-/// The class of the Internet.
+/// The record class IN (Internet).
 const IN: u16 = 1;
 
-/// How a message is sent.
+/// The transport protocol of a DNS message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
     Udp,
@@ -67,12 +67,12 @@ impl Rcode {
     const REFUSED: Self = Self(5);
     const BADVERS: Self = Self(16);
 
-    /// The code in the header of a response.
+    /// Reads the RCODE from the header of a response.
     pub(crate) fn of(response: &[u8]) -> Self {
         Self(response.get(3).map_or(Self::FORMERR.0, |flags| flags & 15))
     }
 
-    /// Whether another server may know more.
+    /// Whether the code reports a failure of the server, so that another server should be tried.
     pub(crate) const fn is_failure(self) -> bool {
         matches!(self, Self::SERVFAIL | Self::NOTIMP | Self::REFUSED)
     }
@@ -90,18 +90,18 @@ pub(crate) enum Record<'a> {
 /// Why a message is not handled.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Invalid {
-    /// It is no query, so it gets no response.
+    /// The message is not a query, and gets no response.
     NoQuery,
-    /// It gets this error response.
+    /// The query is malformed or unsupported, and gets the contained error response.
     Rejected(Vec<u8>),
 }
 
-/// What the OPT record of a query says (RFC 6891).
+/// The EDNS parameters from a query's OPT record (RFC 6891).
 #[derive(Debug, Clone, Copy)]
 struct Edns {
     udp_size: u16,
     version: u8,
-    /// The bit DO, which a response repeats.
+    /// The DO (DNSSEC OK) bit, which the response must copy.
     dnssec_ok: u8,
 }
 
@@ -110,18 +110,18 @@ struct Edns {
 pub(crate) struct Query {
     message: Vec<u8>,
     pub(crate) transport: Transport,
-    /// The name in lower case, without a final dot. `?` stands for each byte that no name of a container has.
+    /// The queried name in lower case, without the final dot. Bytes that cannot occur in a container's name become `?`.
     pub(crate) name: String,
     /// The record type.
     pub(crate) kind: u16,
     class: u16,
-    /// The position after the question.
+    /// The offset of the first byte after the question section.
     question_end: usize,
     edns: Option<Edns>,
 }
 
 impl Query {
-    /// Parses a message. Its size and its counts are checked first.
+    /// Parses a query, after checking its size and its record counts.
     pub(crate) fn parse(message: &[u8], transport: Transport) -> Result<Self, Invalid> {
         let flags = read_u16(message, FLAGS).ok_or(Invalid::NoQuery)?;
         if flags & RESPONSE != 0 || message.len() < HEADER {
@@ -157,22 +157,23 @@ impl Query {
         Some(Self { message: message.to_vec(), transport, name, kind, class, question_end, edns })
     }
 
-    /// Whether it asks for records of the class IN. Other messages, like updates, concern no container.
+    /// Whether this is a standard query for the class IN. Other messages, such as dynamic updates, are always
+    /// forwarded.
     pub(crate) fn is_standard(&self) -> bool {
         read_u16(&self.message, FLAGS).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
     }
 
-    /// The id that the client has chosen.
+    /// Returns the transaction id that the client has chosen.
     pub(crate) fn id(&self) -> [u8; 2] {
         [self.message[0], self.message[1]]
     }
 
-    /// The message with another id.
+    /// Returns a copy of the query's bytes with the transaction id `id`.
     pub(crate) fn with_id(&self, id: [u8; 2]) -> Vec<u8> {
         [&id, &self.message[2..]].concat()
     }
 
-    /// The longest response by UDP that the client accepts.
+    /// Returns the size of the largest UDP response that the client accepts.
     pub(crate) fn udp_size(&self) -> u16 {
         self.edns.map_or(PLAIN_UDP, |edns| edns.udp_size.max(PLAIN_UDP))
     }
@@ -184,12 +185,13 @@ impl Query {
         }
     }
 
-    /// More addresses than fit into a response.
+    /// Returns how many addresses are worth collecting. The number is slightly more than fit into the response, so that
+    /// a longer list still sets the TC bit.
     pub(crate) fn too_many_addresses(&self) -> usize {
         self.max_response() / (RECORD + 4)
     }
 
-    /// Builds a response. If it is too long, it has as many records as fit, and the client asks again by TCP.
+    /// Builds the response to this query. If not all records fit, sets the TC bit, so that the client retries by TCP.
     pub(crate) fn response(&self, rcode: Rcode, records: &[Record<'_>]) -> Vec<u8> {
         let mut response = start_response(&self.message, rcode, 1);
         response.extend(&self.message[HEADER..self.question_end]);
@@ -218,8 +220,8 @@ impl Query {
         response
     }
 
-    /// Converts a message of an upstream server, to which the query was sent with `id`, into the response for the
-    /// client. `None` if it is not the response to this query.
+    /// Checks an upstream server's response, and restores the client's transaction id in it. `id` is the id with which
+    /// the query was forwarded. Returns `None` if the message does not belong to this query.
     pub(crate) fn accept_response(&self, id: [u8; 2], mut message: Vec<u8>) -> Option<Vec<u8>> {
         let flags = read_u16(&message, FLAGS)?;
         if message.len() < HEADER || message[..2] != id || flags & RESPONSE == 0 {
@@ -228,7 +230,7 @@ impl Query {
 
         let name_end = self.question_end - 4;
         let is_for_question = match read_u16(&message, QDCOUNT)? {
-            // Some servers send only the header with an error, with the bit TC, or for an update.
+            // Some servers omit the question section in errors, truncated responses and responses to updates.
             0 => message[ANCOUNT..NSCOUNT] == [0; 2],
             1 => {
                 message.get(HEADER..name_end)?.eq_ignore_ascii_case(&self.message[HEADER..name_end])
@@ -241,7 +243,7 @@ impl Query {
     }
 }
 
-/// Whether a message has the size and the numbers of records of a query.
+/// Whether a message's size and record counts are plausible for a query.
 fn has_plausible_counts(message: &[u8], flags: u16) -> bool {
     let [questions, answers, authorities, additionals] =
         [QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT].map(|at| read_u16(message, at).unwrap_or(0));
@@ -254,7 +256,8 @@ fn read_u16(message: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]))
 }
 
-/// Reads the name of the question. Also returns the position after it. The first name cannot be compressed.
+/// Returns the name in the question section, and the offset after it. As the first name of the message, it is never
+/// compressed.
 fn read_name(message: &[u8]) -> Option<(String, usize)> {
     let mut name = String::with_capacity(64);
     let mut at = HEADER;
@@ -276,7 +279,7 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
     }
 }
 
-/// The header of the response to a message that has a header.
+/// Builds the header of the response to `query`, which must have a complete header.
 fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
     let repeated = read_u16(query, FLAGS).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
     let authority = if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) { AUTHORITATIVE } else { 0 };
@@ -288,7 +291,7 @@ fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
     response
 }
 
-/// Appends a record for the name of the question. Its time to live is 0, because containers come and go.
+/// Appends an answer record for the queried name. The TTL is 0, because containers come and go.
 fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
     const POINTER_TO_QUESTION: u16 = 0xc000 | HEADER as u16;
     let (kind, length) = match record {

@@ -8,25 +8,27 @@ use std::time::Duration;
 use dns::Container;
 use model::is_domain_name;
 
-/// Hosts whose round-trip times differ by no more than this share the clients.
+/// Hosts whose round-trip times differ by at most this time count as equally near, so clients are load-balanced across
+/// them.
 const SAME_DISTANCE: Duration = Duration::from_millis(2);
 
 /// What the resolver knows about a network.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Network {
-    /// In lower case.
+    /// The network's name, in lower case.
     pub(crate) name: String,
-    /// The host forwards no queries of its containers.
+    /// Whether the network is internal, so that the host does not forward its containers' queries.
     pub(crate) internal: bool,
-    /// `domainName`, for example `dns.podman`.
+    /// The network's DNS domain (the key `domainName`), for example `dns.podman`.
     pub(crate) domain: Option<String>,
-    /// The host's addresses in the network.
+    /// The gateways: the host's addresses in the network.
     pub(crate) servers: BTreeSet<IpAddr>,
-    /// Its own upstream servers.
+    /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub(crate) forward: Vec<IpAddr>,
     /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
     names: HashMap<String, Vec<Address>>,
-    /// The containers that have an address, each with its first name, sorted.
+    /// The index for reverse lookups: the location and the PTR name of each container with an address, the nearest
+    /// first.
     reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
 }
 
@@ -37,16 +39,16 @@ pub(crate) struct Address {
     pub(crate) ip: IpAddr,
 }
 
-/// Where a container runs, the nearest first.
+/// Where a container runs. Nearer locations sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Location {
     ThisHost,
-    /// With the round-trip time.
+    /// On another host, with the round-trip time to that host.
     OtherHost(Duration),
 }
 
 impl Location {
-    /// Whether a location that is not nearer counts as equally near.
+    /// Whether `farther`, which must not sort before this location, counts as equally near.
     pub(crate) fn is_as_near_as(self, farther: Self) -> bool {
         match (self, farther) {
             (Self::OtherHost(near), Self::OtherHost(far)) => far.saturating_sub(near) <= SAME_DISTANCE,
@@ -55,7 +57,7 @@ impl Location {
     }
 }
 
-/// A change of a list in an index.
+/// Whether an entry is added to the name index and the reverse index, or removed from them.
 #[derive(Clone, Copy)]
 enum Change {
     Add,
@@ -63,12 +65,13 @@ enum Change {
 }
 
 impl Network {
-    /// A network without containers.
+    /// Creates a network without containers.
     pub(crate) fn new(name: &str) -> Self {
         Self { name: name.to_ascii_lowercase(), ..Self::default() }
     }
 
-    /// Replaces the containers of one file, which has a line for each. Only the lines that differ are parsed.
+    /// Updates the indexes after a file's container lines have changed from `old` to `new`. Parses only the lines that
+    /// differ.
     pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
         let old: HashSet<&str> = old.lines().collect();
         let new: HashSet<&str> = new.lines().collect();
@@ -79,7 +82,7 @@ impl Network {
     fn change_container(&mut self, change: Change, line: &str) {
         let container = Container::parse(line);
         let location = if container.is_local { Location::ThisHost } else { Location::OtherHost(container.round_trip) };
-        // The name of a network can be one that DNS cannot have.
+        // The PTR name is `CONTAINER.NETWORK`, or just `CONTAINER` if the network's name is not valid in DNS.
         let reverse_name = container.names.first().and_then(|name| {
             let candidates = [format!("{name}.{}", self.name), name.clone()];
             candidates.into_iter().find(|candidate| is_domain_name(candidate))
@@ -93,10 +96,10 @@ impl Network {
         }
     }
 
-    /// The addresses of a name, which may end with that of the network. `None` if no container has it.
+    /// Returns the addresses for `NAME`, `NAME.NETWORK` or `tasks.NAME`, or `None` if no container has the name.
     ///
-    /// Docker answers alone for a name that it knows on its own host. It does not know `tasks.NAME`, by which Swarm
-    /// lists the containers of all hosts.
+    /// Swarm's form `tasks.NAME` lets Docker containers find the containers on all hosts. For a plain name that exists
+    /// on its own host, Docker's DNS server responds without forwarding the query.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
         if let Some(addresses) = self.resolve_container(name) {
             return Some(addresses);
@@ -120,17 +123,17 @@ impl Network {
         name.contains('.') && self.names.contains_key(name) && !self.is_in_domain(name)
     }
 
-    /// The name of a container, with that of the network.
+    /// Returns the PTR name of the container with this address, usually `CONTAINER.NETWORK`.
     pub(crate) fn name_of(&self, address: IpAddr) -> Option<&str> {
         self.reverse.get(&address)?.first()?.1.as_deref()
     }
 
-    /// Whether a container on any host has an address.
+    /// Whether `address` belongs to a local or remote container of the network.
     pub(crate) fn has_container_at(&self, address: IpAddr) -> bool {
         self.reverse.contains_key(&address)
     }
 
-    /// The addresses of the containers on this host.
+    /// Returns the addresses of the containers on this host.
     pub(crate) fn local_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let is_local = |containers: &[(Location, _)]| matches!(containers, [(Location::ThisHost, _), ..]);
         self.reverse.iter().filter(move |(_, containers)| is_local(containers)).map(|(address, _)| *address)
@@ -141,14 +144,14 @@ impl Network {
         !self.forward.is_empty() && self.forward.iter().all(|server| self.servers.contains(server))
     }
 
-    /// Whether a name is below the network's domain. No other server knows such names.
+    /// Whether a name is a subdomain of the network's domain. No upstream server knows such names.
     pub(crate) fn is_in_domain(&self, name: &str) -> bool {
         self.domain.as_ref().and_then(|domain| name.strip_suffix(domain)).is_some_and(|host| host.ends_with('.'))
     }
 }
 
 impl Change {
-    /// Changes the sorted list of a key. An empty list is removed.
+    /// Adds `value` to the sorted list at `key`, or removes it. A key whose list becomes empty is deleted.
     fn apply<K: Eq + Hash, V: Ord>(self, index: &mut HashMap<K, Vec<V>>, key: K, value: V) {
         match self {
             Self::Add => {

@@ -1,7 +1,7 @@
-//! Keeps the networks equal to their files. Only the files that have changed are read again.
+//! Caches the networks, and reloads the files that have changed.
 //!
-//! Changes are found by stat(2) when a query arrives. inotify would need the same scan for when its queue overflows,
-//! and a user has only few instances.
+//! Changes are detected by stat(2) when a query arrives. inotify is not used: a queue overflow would need the same
+//! scan, and the number of inotify instances per user is small.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -16,31 +16,32 @@ use dns::{Directory, NetworkFile};
 
 use crate::network::Network;
 
-/// Two changes within this time can have the same time stamp.
+/// Two changes of a file within this time can get the same modification time.
 const TIME_STAMP: Duration = Duration::from_millis(20);
-/// The pause after a refresh is this multiple of its duration, so that changes take at most 4 % of the time.
+/// The pause after a refresh is this multiple of its duration, so that refreshing takes at most 4 % of the time.
 const PAUSE_FACTOR: u32 = 24;
-/// The shortest and the longest of these pauses.
+/// The bounds of the pause between two refreshes of a network.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// What changes when a file or a directory is changed or replaced.
+/// The metadata by which a change or replacement of a file or directory is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
-    /// The next change may get the same time stamp. So the version changes once more when that time has passed.
+    /// Whether the file is so new that another change could get the same modification time. The version changes when
+    /// this flag clears, which causes one more read.
     is_recent: bool,
 }
 
 impl Version {
-    /// The version of the file at a path. `None` if it does not exist.
+    /// Returns the version of the file at a path. `None` if it does not exist.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().as_ref().map(Self::new)
     }
 
-    /// Whether each further change leads to another version.
+    /// Whether the file is old enough that any further change gets a different modification time.
     pub(crate) const fn is_settled(self) -> bool {
         !self.is_recent
     }
@@ -52,7 +53,7 @@ impl Version {
     }
 }
 
-/// The lines of the containers in a file, as the index has them.
+/// The container lines of one file, as they were when the network's index was last updated.
 #[derive(Debug, Default)]
 struct IndexedFile {
     version: Option<Version>,
@@ -68,7 +69,8 @@ struct WatchedNetwork {
     /// The version of the directory with the files of other hosts.
     hosts_version: Option<Version>,
     hosts: HashMap<OsString, IndexedFile>,
-    /// Until then, the files are not examined. `None` if a plugin has reported a change.
+    /// Until this time, the cached network is used without checking its files. `None` if a plugin has reported a
+    /// change.
     fresh_until: Option<Instant>,
 }
 
@@ -76,7 +78,7 @@ struct WatchedNetwork {
 #[derive(Debug)]
 pub(crate) struct Networks {
     directory: Directory,
-    /// By the names of their files.
+    /// The cached networks, by file name.
     watched: RefCell<HashMap<String, WatchedNetwork>>,
 }
 
@@ -85,7 +87,7 @@ impl Networks {
         Self { directory, watched: RefCell::default() }
     }
 
-    /// Makes the next use of each network examine its files, and forgets the networks that were removed.
+    /// Expires the cache, so that each network's files are checked at its next use. Forgets the removed networks.
     pub(crate) fn expire(&self) {
         let names: HashSet<String> = self.directory.list_networks().unwrap_or_default().into_iter().collect();
         self.watched.borrow_mut().retain(|name, watched| {
@@ -94,7 +96,7 @@ impl Networks {
         });
     }
 
-    /// The network with this file name. `None` if it has no containers on this host.
+    /// Returns the network with this file name. `None` if it has no containers on this host.
     pub(crate) fn get(&self, name: &str) -> Option<Rc<Network>> {
         let mut by_name = self.watched.borrow_mut();
         let start = Instant::now();
@@ -113,8 +115,8 @@ impl Networks {
         Some(network)
     }
 
-    /// The networks with these file names, in the order in which they are searched. As in Docker, internal ones come
-    /// last, and then the name decides.
+    /// Returns the networks with these file names in search order. As in Docker, they are sorted by name, with internal
+    /// networks last.
     pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<Network>> {
         let mut networks: Vec<Rc<Network>> = names.iter().filter_map(|name| self.get(name)).collect();
         networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
@@ -137,7 +139,7 @@ impl WatchedNetwork {
         let path = if internal { internal_path } else { regular_path };
         let version = regular_version.or_else(|| Version::of(&path))?;
 
-        // After a plugin's request, even a change with the same time stamp must be visible.
+        // After a plugin's request, always reread a recent file: it may have changed without a new modification time.
         let may_be_hidden = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_be_hidden {
             return Some(());
@@ -158,7 +160,8 @@ impl WatchedNetwork {
         Some(())
     }
 
-    /// Reads the files of other hosts that have changed. They are replaced by rename(2), which changes the directory.
+    /// Reloads the changed files of remote hosts. They are replaced by rename(2), so nothing has changed if the
+    /// directory's version is the same.
     fn refresh_hosts(&mut self, directory: &Path) {
         let version = Version::of(directory);
         if version == self.hosts_version {
@@ -177,7 +180,8 @@ impl WatchedNetwork {
             self.hosts.insert(name, file);
         }
 
-        // It can also be missing in the listing.
+        // A file that is replaced during the listing can also be missed, so check that the unlisted files are really
+        // gone.
         for (name, mut file) in deleted {
             let path = directory.join(&name);
             file.refresh(Version::of(&path), || path, network);

@@ -15,34 +15,37 @@ use crate::handover::Inherited;
 use crate::listener::{REDIRECTED_PORT, Sockets};
 use crate::upstream::PORT;
 
-/// Where containers ask.
+/// The resolver's address inside each container.
 pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// Where containers ask if another resolver has [`RESOLVER`]: the value of `docker run --dns` on every host.
+/// The resolver's address in containers where another DNS server uses 127.0.0.11. Users pass it to `docker run --dns`;
+/// it is the same on every host.
 const SECOND_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
-/// The ports of the sockets in a sandbox, the last one first. IANA has reserved them, so no program uses them.
+/// The ports for the sockets in a sandbox, assigned from the highest down. IANA has reserved them, so no program uses
+/// them.
 const PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 
-/// The queries that the resolver answers in one sandbox.
+/// Describes which destination addresses of DNS queries are redirected to the resolver in one sandbox.
 #[derive(Debug)]
 pub(crate) struct Redirection {
-    /// Another DNS server has [`RESOLVER`], like that of Docker.
+    /// Whether another DNS server, such as Docker's, uses 127.0.0.11 in the sandbox.
     pub(crate) is_beside_other_resolver: bool,
     /// The host's addresses in the networks of the sandbox.
     pub(crate) gateways: BTreeSet<IpAddr>,
 }
 
-/// The sockets of a sandbox that are open already, by their addresses.
+/// The addresses of the sockets that are already open in a sandbox.
 pub(crate) type OpenSockets = BTreeSet<SocketAddr>;
 
 /// What [`Redirection::install`] has done.
 pub(crate) struct Installed {
-    /// The addresses of all sockets that are needed. None if another program answers, and nothing can be redirected.
+    /// The addresses of all sockets that the sandbox needs. Empty if another DNS server uses 127.0.0.11, and the kernel
+    /// cannot redirect queries.
     pub(crate) needed: BTreeSet<SocketAddr>,
-    /// Those that were not open before.
+    /// The newly opened sockets, by address.
     pub(crate) opened: BTreeMap<SocketAddr, Sockets>,
-    /// Whether the kernel redirects the queries. Otherwise the sockets have port 53.
+    /// Whether the kernel redirects the queries. Otherwise the sockets bind port 53.
     pub(crate) is_redirected: bool,
 }
 
@@ -55,7 +58,8 @@ impl Redirection {
         self.gateways.iter().copied().chain([self.resolver()]).collect()
     }
 
-    /// The socket for each address. `None` if the method needs more than there are ports.
+    /// Maps each DNS server address to the socket that receives its queries. Returns `None` if `method` needs more
+    /// ports than [`PORTS`] has.
     fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
         let mut v4_ports = PORTS.rev();
         let mut v6_ports = PORTS.rev();
@@ -72,8 +76,8 @@ impl Redirection {
         std::iter::once(self.resolver()).chain(gateways).map(target).collect()
     }
 
-    /// Opens the sockets that the sandbox at `path` needs beside those that are `open`, and installs the rules and the
-    /// route instead of those of `previous`.
+    /// Opens the missing sockets in the sandbox at `path`, and installs the redirection rules and the route. `previous`
+    /// is the redirection to replace, with the sockets that are already open.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -106,8 +110,8 @@ impl Redirection {
         Ok(installed)
     }
 
-    /// Opens the sockets and installs the rules in the network namespace of this thread, by the first method that
-    /// works.
+    /// Opens the sockets and installs the rules in the calling thread's network namespace. Tries the `preferred`
+    /// method, then NAT, then binding port 53 without rules.
     fn install_here(
         &self,
         open: &OpenSockets,
@@ -137,11 +141,11 @@ impl Redirection {
 
         let needed = match &redirected {
             Ok(targets) => targets.values().copied().collect(),
-            // It has worked in this sandbox, so the error may pass.
+            // Redirection has worked in this sandbox before, so treat the error as temporary.
             Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
             Err(_) if self.is_beside_other_resolver => BTreeSet::new(),
-            // Small kernels cannot redirect packets. Then a DNS server in the container cannot use port 53 of all
-            // addresses.
+            // Minimal kernels cannot redirect packets, so bind port 53. A DNS server in the container then cannot bind
+            // `0.0.0.0:53`.
             Err(_) => {
                 let address = SocketAddr::from((RESOLVER, PORT));
                 bind(address)?;
@@ -176,15 +180,15 @@ impl Redirection {
         Ok(targets)
     }
 
-    /// Deletes the rules and the route.
+    /// Deletes the redirection rules and the route from the sandbox at `path`.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
         delete_rules(path, |_| true)?;
         if self.is_beside_other_resolver { delete_route(path) } else { Ok(()) }
     }
 
-    /// Whether the queries reach the sockets.
+    /// Whether the sandbox at `path` still has the redirection rules, and the route if it needs one.
     pub(crate) fn exists(&self, path: &str) -> Result<bool, String> {
-        // Any route will do. connect(2) of a UDP socket sends nothing.
+        // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
                 .and_then(|socket| socket.connect((SECOND_RESOLVER, PORT)))
@@ -207,7 +211,7 @@ fn open(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path, false).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
-/// Deletes the rules in a sandbox if their method is selected.
+/// Deletes the redirection rules in a sandbox if `is_selected` returns true for their method.
 pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Result<(), String> {
     let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
     if rules.method().is_some_and(is_selected) {
@@ -217,13 +221,14 @@ pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Re
     Ok(())
 }
 
-/// After rules were deleted, the kernel needs 10 to 20 ms to close the socket. Other containers need not wait for that.
+/// Closes the netfilter socket in another thread. After rules were deleted, close(2) blocks for 10 to 20 ms, which
+/// would delay all queries.
 fn close_in_background(rules: DnsRedirection) {
     std::thread::spawn(move || drop(rules));
 }
 
-/// The route to [`SECOND_RESOLVER`]. The kernel needs one before it redirects a packet, and internal networks have no
-/// default route.
+/// Returns the route to [`SECOND_RESOLVER`]. The kernel looks up a route before it redirects a packet, and internal
+/// networks have no default route.
 fn route() -> Route {
     Route { link: LOOPBACK, scope: Some(RT_SCOPE_HOST), ..Route::new(IpAddr::V4(SECOND_RESOLVER).into(), None) }
 }
@@ -244,14 +249,17 @@ const fn bring_up_loopback() -> Change {
     Change::Up(LinkName::Index(LOOPBACK), true)
 }
 
-/// Makes changes in a sandbox. The inner result is the kernel's first refusal.
+/// Applies changes in a sandbox. The outer error means that the sandbox cannot be opened; the inner error is the first
+/// change that the kernel has refused.
 fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, String> {
     let mut kernel = Linux::open(Some(open(path)?)).map_err(|error| error.to_string())?;
     Ok(kernel.apply(Netns::Sandbox, changes).into_iter().collect())
 }
 
-/// Whether another DNS server listens on 127.0.0.11 in this network namespace, as Docker's does: a socket has this
-/// address and no peer. Where queries are redirected to this resolver, such a socket is that of a client.
+/// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
+///
+/// The evidence is an unconnected UDP socket with that address. If cnm's rules already redirect 127.0.0.11, such a
+/// socket belongs to a client, and is ignored.
 pub(crate) fn has_other_resolver(inherited: &Inherited) -> bool {
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
     let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));

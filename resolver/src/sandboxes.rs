@@ -1,4 +1,4 @@
-//! Opens and closes the sockets in the sandboxes, as the files of their attachments say.
+//! Opens and closes the resolver's sockets in the sandboxes, according to the attachments' sandbox files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -18,40 +18,41 @@ use crate::networks::{Networks, Version};
 use crate::redirection::{Installed, RESOLVER, Redirection, has_other_resolver, in_sandbox};
 use crate::upstream::Upstream;
 
-/// How often a sandbox without a process is seen until it is closed. A runtime may need some time between creating the
-/// network namespace and starting the container.
+/// After this many consecutive scans without a process, a sandbox's sockets are closed. A runtime may need some time
+/// between creating the network namespace and starting the container.
 const ABANDONED: u32 = 6;
 
-/// All sockets.
+/// The resolver's sockets in all sandboxes and at all gateways.
 pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The file of each attachment.
+    /// The sandbox file of each attachment, by tag.
     attachments: HashMap<String, SandboxFile>,
-    /// By the inode of the network namespace.
+    /// The sandboxes that are served, by the inode of their network namespace.
     open: HashMap<u64, OpenSandbox>,
     gateways: Gateways,
-    /// The sockets of the previous resolver, until all sandboxes were opened.
+    /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
     inherited: Inherited,
-    /// The directories of the networks and of the sandboxes, as [`Self::catch_up`] has last read them.
+    /// The versions of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
     caught_up: Option<[Version; 2]>,
 }
 
 /// A sandbox in which queries are answered.
 struct OpenSandbox {
     file: SandboxFile,
-    /// Whether its path exists in our mount namespace. Each call of rootless podman has a mount namespace of its own.
+    /// Whether the sandbox's path exists in the resolver's mount namespace. Each call of rootless podman has its own
+    /// mount namespace.
     is_visible: bool,
-    /// How often no process was in it.
+    /// The number of consecutive scans that found no process in the sandbox.
     abandoned: u32,
-    /// Answers the queries of all its sockets.
+    /// The handler that all sockets of the sandbox share.
     handler: Rc<Handler>,
-    /// The sockets. None if another program answers there, and the kernel cannot redirect queries.
+    /// The listeners, by address. Empty if another DNS server uses 127.0.0.11, and the kernel cannot redirect queries.
     listeners: BTreeMap<SocketAddr, Listener>,
-    /// Which queries it answers.
+    /// Which destination addresses are redirected to the listeners.
     redirection: Redirection,
-    /// Whether the kernel redirects them. Otherwise the sockets have port 53.
+    /// Whether the kernel redirects the queries. Otherwise the sockets bind port 53.
     is_redirected: bool,
 }
 
@@ -65,7 +66,7 @@ impl Sandboxes {
         Self { directory, networks, upstream, attachments, open, gateways, inherited, caught_up: None }
     }
 
-    /// The sockets at which queries arrive.
+    /// Returns the descriptors of all listening DNS sockets.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let in_sandboxes = self.open.values().flat_map(|sandbox| sandbox.listeners.values());
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
@@ -78,7 +79,8 @@ impl Sandboxes {
             && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
-    /// Calls [`Self::update_all`] if a file has changed since the last call. GC requests it for each network.
+    /// Calls [`Self::update_all`] if a file has changed since the last call. This must be cheap, because GC sends one
+    /// `catch-up` request per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         let settled = |path: PathBuf| Version::of(&path).filter(|version| version.is_settled());
         let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
@@ -89,7 +91,7 @@ impl Sandboxes {
         self.update_all()
     }
 
-    /// Opens the sockets of new attachments, and closes those of removed ones. Returns what failed.
+    /// Opens the sockets of new attachments, and closes the sockets of removed attachments. Returns the error messages.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
         self.networks.expire();
         self.close_deleted();
@@ -97,7 +99,7 @@ impl Sandboxes {
             Ok(listed) => listed.into_iter().collect(),
             Err(error) => return vec![error.to_string()],
         };
-        // Sandboxes that work are not entered, because there may be thousands.
+        // Skip the sandboxes that are already served: entering thousands of them would be slow.
         let is_open = |tag: &String| self.attachments.get(tag).is_some_and(|file| self.open.contains_key(&file.inode));
         let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
         let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_open(tag))).cloned().collect();
@@ -107,7 +109,7 @@ impl Sandboxes {
         failed
     }
 
-    /// Opens or closes the sockets in the sandbox of one attachment. `peer` is the process that asks for it.
+    /// Opens or closes the sockets in the sandbox of one attachment. `peer` is the PID of the requesting plugin.
     pub(crate) fn update(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         self.networks.expire();
         let updated = self.update_attachment(tag, peer);
@@ -118,7 +120,7 @@ impl Sandboxes {
     fn update_attachment(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let known = self.attachments.remove(tag);
-        // If only the file has changed, the sockets stay: their ports would not be free at once.
+        // Keep the sockets if the attachment stays in the same namespace: their ports could not be bound again at once.
         if let Some(known) = known
             && file.as_ref().is_none_or(|file| !file.has_same_netns(&known))
         {
@@ -130,17 +132,18 @@ impl Sandboxes {
         if peer.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes the attachments of deleted sandboxes that had the inode of this one. The plugin that has sent the
-    /// request holds the lock of their files.
+    /// Removes the stale attachments of deleted sandboxes whose inode the kernel has reused for `file`. Call this only
+    /// during a plugin's request, because the plugin holds the lock for the files.
     fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
         let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
         let mut earlier = self.attachments.extract_if(is_earlier);
         earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag)).map_err(|error| error.to_string())
     }
 
-    /// Opens or closes the sockets in a sandbox, so that they fit to all its attachments.
+    /// Opens or closes the sockets in a sandbox, according to all its attachments.
     fn update_sandbox(&mut self, file: &SandboxFile, peer: Option<i32>) -> Result<(), String> {
-        // Sockets keep their namespace and its inode, so the file is that of an earlier sandbox.
+        // Open sockets keep their namespace alive. So a file with the same inode but another cookie describes a deleted
+        // sandbox.
         let open = self.open.get(&file.inode);
         if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
             return Err(format!("{} does not exist any more", file.path));
@@ -152,7 +155,7 @@ impl Sandboxes {
         networks.sort();
         networks.dedup();
         if networks.is_empty() {
-            // The sandbox goes on without networks, or is deleted now.
+            // The sandbox has lost its last attachment. Delete its rules if the namespace still exists.
             if let Some(closed) = self.open.remove(&file.inode)
                 && closed.is_redirected
                 && let Some(path) = find(file, peer)
@@ -168,10 +171,11 @@ impl Sandboxes {
             is_beside_other_resolver: self.is_beside_other_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
         };
-        // Without sockets, it is opened again: the other DNS server may have ended.
+        // A sandbox without sockets is set up from scratch below, because the other DNS server may have exited.
         if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
             open.handler.set_networks(networks);
-            // Even if the addresses are the same: REPAIR restores rules that another program has deleted.
+            // Install the rules even if the addresses are unchanged, so that REPAIR restores rules that another program
+            // has deleted.
             if open.is_redirected {
                 let sockets = open.listeners.keys().copied().collect();
                 let installed = redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?;
@@ -186,7 +190,8 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. Docker's may start after the plugins.
+    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. The sandbox file's flag comes first, because
+    /// Docker's DNS server may start after the plugins.
     fn is_beside_other_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
@@ -201,7 +206,7 @@ impl Sandboxes {
         self.gateways.update(&self.directory.list_networks().unwrap_or_default(), &mut self.inherited);
     }
 
-    /// Whether queries from the sandbox of an attachment are answered, and those to the gateways.
+    /// Fails unless queries from an attachment's sandbox, and queries to the gateways, reach the resolver.
     pub(crate) fn check(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         self.check_gateways()?;
         let file = self.attachments.get(tag).ok_or("the resolver does not know the container")?;
@@ -218,23 +223,24 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether queries to the gateways are answered.
+    /// Fails unless queries to the gateways reach the resolver.
     pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
         self.gateways.check()
     }
 
-    /// The paths of the network namespaces that have sockets.
+    /// Returns the paths of the network namespaces that have sockets.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
         self.open.values().filter_map(|open| find(&open.file, None))
     }
 
-    /// Closes the sockets in namespaces that do not have their path any more. Otherwise these would exist as long as
-    /// the resolver.
+    /// Closes the sockets in network namespaces whose path is gone. The sockets would otherwise keep these namespaces
+    /// alive.
     pub(crate) fn close_deleted(&mut self) {
         self.open.retain(|_, open| !open.is_visible || open.file.is_at(&open.file.path));
     }
 
-    /// Closes the sockets in namespaces without a process, if their path is the process or cannot be seen here.
+    /// Closes the sockets in network namespaces whose path is gone. If the resolver could never see the path, closes
+    /// them after several scans have found no process in the namespace.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
         let unseen = self.open.values_mut().filter(|open| !open.is_visible);
@@ -267,7 +273,7 @@ impl OpenSandbox {
         Ok(open)
     }
 
-    /// Answers at the sockets that are needed, and closes the others.
+    /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
     fn listen(&mut self, Installed { needed, opened, is_redirected }: Installed) -> Result<(), String> {
         self.is_redirected = is_redirected;
         self.listeners.retain(|address, _| needed.contains(address));
@@ -281,8 +287,8 @@ impl OpenSandbox {
     }
 }
 
-/// A path by which the network namespace of a sandbox can be opened: its own, the same in the mount namespace of
-/// `peer`, or that of a process in it.
+/// Returns a path that opens a sandbox's network namespace. Tries the saved path, the saved path in the mount namespace
+/// of the process `peer`, and `/proc/PID/ns/net` of all processes.
 fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
     let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));
@@ -291,7 +297,7 @@ fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
         processes.map(|process| format!("/proc/{process}/ns/net")).find(|path| file.is_at(path))
     })?;
 
-    // A later namespace can have the same inode, and even the same path.
+    // Compare the cookie: a newer namespace can reuse the inode, and even the path.
     let cookie = in_sandbox(&path, || linux::netns_cookie(UnixDatagram::unbound().ok()?.as_fd()));
     (!file.has_other_cookie(cookie.unwrap_or_default())).then_some(path)
 }

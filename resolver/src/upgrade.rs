@@ -1,4 +1,4 @@
-//! Replaces the resolver of 22bfaad, and gives way to it after a downgrade.
+//! Upgrades from the resolver of 0.1.0, and downgrades to it.
 
 use std::io;
 use std::net::IpAddr;
@@ -25,17 +25,17 @@ use crate::upstream::PORT;
 
 /// How long the running resolver may need for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the sockets at port 53 stay open, for the queries that they have received.
+/// How long the inherited sockets on port 53 stay open, to respond to the queries that are already queued.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// Ends a running resolver of 22bfaad, which does not notice an upgrade. Returns copies of its descriptors.
+/// Stops a running resolver of 0.1.0, which does not notice an upgrade. Returns copies of its descriptors.
 ///
 /// # Errors
-/// If it does not end.
+/// If the old resolver does not exit.
 pub(crate) fn replace_22bfaad(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
     let Some(process) = find_22bfaad(directory) else { return Ok(Vec::new()) };
     let numbers = file_names(&process.path("fd")).unwrap_or_default();
-    // Without the right to trace the process, there are no copies, and the sockets are opened again.
+    // Copying descriptors needs ptrace permission. Without it, the new resolver binds new sockets.
     let descriptors = numbers.iter().filter_map(|number| process.descriptor(number.parse().ok()?).ok()).collect();
     process.end(Signal::SIGTERM)?;
     Ok(descriptors)
@@ -48,7 +48,7 @@ fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
     if response.starts_with(UNKNOWN_REQUEST) { process } else { None }
 }
 
-/// Answers the queries that wait in the sockets that 22bfaad had at port 53 of a gateway, and then closes these.
+/// Responds to the queries that are queued in 0.1.0's sockets on port 53 of a gateway, and then closes these sockets.
 pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut Inherited, handler: impl FnOnce() -> Rc<Handler>) {
     let address = (gateway, PORT).into();
     if inherited.has_socket_at(address) {
@@ -60,11 +60,11 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut Inherited, handler:
     }
 }
 
-/// If the binary is that of 22bfaad, executes it, and returns only the error. `sandboxes` has the paths of the network
-/// namespaces.
+/// Executes `binary` if it is the resolver of 0.1.0, and then returns only on failure. Does nothing for other versions.
+/// `sandboxes` has the paths of the network namespaces.
 ///
-/// That resolver listens on port 53 of the gateways, and cannot use stateless rules. It gets no sockets: it does not
-/// take them over, and they would have its ports.
+/// 0.1.0 listens on port 53 of the gateways and cannot use stateless rules, so the gateway rules and the stateless
+/// rules are deleted first. It inherits no sockets: it cannot reuse them, and they would occupy its ports.
 pub(crate) fn downgrade_if_22bfaad(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {
     if !binary.version.starts_with("cnm-resolver 0.1.0:") {
         return Ok(());

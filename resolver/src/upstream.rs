@@ -21,39 +21,40 @@ use crate::forward::{Exchange, Health};
 use crate::message::{Query, Transport};
 use crate::networks::Version;
 
-/// The port of DNS.
+/// The standard DNS port.
 pub(crate) const PORT: u16 = 53;
-/// After this time, a query is sent again by UDP, because packets get lost.
+/// How long to wait for a UDP response before the query is sent again.
 const RETRANSMISSION: Duration = Duration::from_secs(2);
-/// The smallest buffer for a response by UDP, in bytes. Some servers send more than the query accepts.
+/// The minimum receive buffer for a UDP response, in bytes. Some servers exceed the size that the query advertises.
 const MIN_BUFFER: u16 = 4096;
 
-/// The network namespace from which a server is asked.
+/// The network namespace from which an upstream server is queried.
 #[derive(Debug)]
 pub(crate) enum Origin {
     Host,
-    /// That of this socket.
+    /// The sandbox that contains this listening socket.
     Sandbox(Weak<UdpSocket>),
-    /// The host, but only while this health, that of the server for a sandbox, has no response.
+    /// The host, as a fallback for a sandbox. The value is the server's health as seen from the sandbox; once the
+    /// sandbox has got a response, the fallback is skipped.
     HostInstead(Rc<Health>),
 }
 
-/// The health of the servers that are asked from one network namespace.
+/// The health of each upstream server, as seen from one network namespace.
 #[derive(Debug, Default)]
 pub(crate) struct HealthByServer(RefCell<BTreeMap<SocketAddr, Rc<Health>>>);
 
-/// What all forwarded queries share.
+/// The state that all forwarded queries share.
 #[derive(Debug, Default)]
 pub(crate) struct Upstream {
     /// The version of `/etc/resolv.conf`, and its servers.
     resolv_conf: RefCell<(Option<Version>, Vec<SocketAddr>)>,
-    /// The health of the servers that the host asks.
+    /// The health of the upstream servers that are queried from the host's network namespace.
     pub(crate) health: HealthByServer,
-    /// The source port and the id of each query that is on its way.
+    /// The source port and the transaction id of each forwarded query in flight, to detect forwarding loops.
     sent: RefCell<BTreeSet<(u16, [u8; 2])>>,
 }
 
-/// Lists a query in [`Upstream::sent`] until it is dropped.
+/// A guard that keeps a query in [`Upstream::sent`] until the guard is dropped.
 struct SentQuery<'a> {
     upstream: &'a Upstream,
     port: u16,
@@ -67,7 +68,7 @@ impl HealthByServer {
 }
 
 impl Upstream {
-    /// The servers in `/etc/resolv.conf`. Without any, the host itself is asked, see resolv.conf(5).
+    /// Returns the servers in `/etc/resolv.conf`, or 127.0.0.1 if there are none, as resolv.conf(5) specifies.
     pub(crate) fn host_servers(&self) -> Vec<SocketAddr> {
         let version = Version::of(Path::new(ResolvConf::PATH));
         let (known_version, servers) = &mut *self.resolv_conf.borrow_mut();
@@ -78,12 +79,13 @@ impl Upstream {
         if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers.clone() }
     }
 
-    /// Whether this process has sent a query that it has received: an upstream server is one of its own addresses.
+    /// Whether the resolver itself has sent a received query. This happens if an upstream server is one of the
+    /// resolver's own addresses.
     pub(crate) fn has_sent(&self, query: &Query, peer: SocketAddr) -> bool {
         self.sent.borrow().contains(&(peer.port(), query.id()))
     }
 
-    /// Prepares the exchange of a query with a server.
+    /// Returns a future that sends a query to an upstream server, and waits for the response.
     pub(crate) fn exchange(self: &Rc<Self>, query: &Rc<Query>, server: SocketAddr, origin: Origin) -> Exchange {
         let upstream = Rc::clone(self);
         let query = Rc::clone(query);
@@ -100,7 +102,7 @@ impl Upstream {
         let sent = SentQuery::new(self, socket.local_addr()?.port());
         let message = query.with_id(sent.id);
         loop {
-            // tokio would first wait for epoll to report that the new socket is writable.
+            // Call send(2) directly: tokio would first wait for epoll to report that the new socket is writable.
             socket::send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
             if let Ok(result) = timeout_at(Instant::now() + RETRANSMISSION, receive(&socket, query, sent.id)).await {
                 return result;
@@ -132,7 +134,8 @@ async fn receive(socket: &UdpSocket, query: &Query, id: [u8; 2]) -> io::Result<V
 }
 
 impl<'a> SentQuery<'a> {
-    /// Chooses a random id. With the kernel's random port, that makes a response hard to forge (RFC 5452).
+    /// Registers a query with a random transaction id. Together with the random source port, the id makes a response
+    /// hard to forge (RFC 5452).
     fn new(upstream: &'a Upstream, port: u16) -> Self {
         let id = rand::random();
         upstream.sent.borrow_mut().insert((port, id));

@@ -1,4 +1,4 @@
-//! tokio's clock is paused, so the times are exact, and waiting takes none.
+//! Tests of the choice between upstream servers. tokio's clock is paused, so times are exact, and waiting is instant.
 
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -13,9 +13,9 @@ const REFUSED: u8 = 5;
 /// What a server does with a query.
 #[derive(Clone, Copy)]
 enum Server {
-    /// It responds with this code after so many milliseconds.
+    /// The server responds with this code after this many milliseconds.
     Responds(u8, u64),
-    /// Its port is closed.
+    /// The server's port is closed.
     Closed,
     Dead,
 }
