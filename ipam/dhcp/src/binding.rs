@@ -12,7 +12,7 @@ use crate::message::{
     STATIC_ROUTES, SUBNET_MASK, addresses,
 };
 
-/// The duration of a lease whose server does not send it, in seconds, as in the reference plugin.
+/// The lease time in seconds if the server sends none, as in the reference plugin.
 const DEFAULT_DURATION: i64 = 3600;
 /// The shortest time between two renewals, in seconds, whatever the server says.
 const MIN_RENEWAL: i64 = 2;
@@ -25,7 +25,7 @@ pub(crate) struct Binding {
 }
 
 impl Binding {
-    /// The binding that an interface with this address and gateway must have had.
+    /// Reconstructs a binding from an interface's address and gateway, for a lease whose file was lost.
     pub(crate) fn assumed(net: Ipv4Net, gateway: Option<Ipv4Addr>) -> Self {
         let mut options = Options::from([(SUBNET_MASK, net.netmask().octets().to_vec())]);
         if let Some(gateway) = gateway {
@@ -39,18 +39,18 @@ impl Binding {
         Some(u32::from_be_bytes(bytes).into())
     }
 
-    /// How long the address may be used, in seconds.
+    /// Returns the lease time, in seconds.
     pub(crate) fn duration(&self) -> i64 {
         self.seconds(LEASE_TIME).unwrap_or(DEFAULT_DURATION).max(2 * MIN_RENEWAL)
     }
 
-    /// After how many seconds the client asks any server to extend the lease (T2).
+    /// Returns T2: the seconds after which the client asks any server to extend the lease.
     pub(crate) fn rebinding_time(&self) -> i64 {
         let duration = self.duration();
         self.seconds(REBINDING_TIME).filter(|time| *time < duration).unwrap_or(duration * 85 / 100).max(MIN_RENEWAL)
     }
 
-    /// After how many seconds the client asks its server to extend the lease (T1).
+    /// Returns T1: the seconds after which the client asks its own server to extend the lease.
     pub(crate) fn renewal_time(&self) -> i64 {
         let duration = self.duration();
         let time = self.seconds(RENEWAL_TIME).filter(|time| *time < duration).unwrap_or(duration / 2);
@@ -70,7 +70,7 @@ impl Binding {
         self.value(SUBNET_MASK).len() == 4
     }
 
-    /// The address with its prefix length.
+    /// Returns the address with its prefix length.
     pub(crate) fn net(&self) -> IpNet {
         let net = self.addresses(SUBNET_MASK).next().and_then(|mask| Ipv4Net::with_netmask(self.address, mask).ok());
         net.unwrap_or_else(|| self.address.into()).into()
@@ -84,12 +84,12 @@ impl Binding {
         self.addresses(NAME_SERVERS).map(IpAddr::from).collect()
     }
 
-    /// Whether an interface has the same address and routes with both bindings.
+    /// Whether both bindings give an interface the same address, gateway and routes.
     pub(crate) fn configures_like(&self, other: &Self) -> bool {
         self.net() == other.net() && self.gateway() == other.gateway() && self.routes() == other.routes()
     }
 
-    /// The result of ADD. `priority` is the metric of the routes.
+    /// Converts the binding to the result of ADD. `priority` is the metric of the routes.
     pub(crate) fn result(&self, priority: u32) -> AddResult {
         // Some servers list several domains. Runtimes copy them into resolv.conf, so they must be valid.
         let domains = String::from_utf8_lossy(self.value(DOMAIN_NAME));
@@ -109,7 +109,8 @@ impl Binding {
         }
     }
 
-    /// The routes. Classless routes replace all others (RFC 3442).
+    /// Returns the routes of the binding. Classless static routes (option 121) override the options 3 and 33 (RFC
+    /// 3442).
     pub(crate) fn routes(&self) -> Vec<Route> {
         let classless = usable_routes(parse_classless_routes(self.value(CLASSLESS_ROUTES)), self.net());
         if !classless.is_empty() {
@@ -126,7 +127,8 @@ impl Binding {
     }
 }
 
-/// Parses option 121: for each route the prefix length, as many bytes of the destination as it needs, and the router.
+/// Parses the classless static routes (option 121). Each route is a prefix length, the significant bytes of the
+/// destination, and the router.
 fn parse_classless_routes(mut value: &[u8]) -> Vec<Route> {
     let mut routes = Vec::new();
     while let Some((&length, rest)) = value.split_first() {
@@ -151,8 +153,8 @@ fn parse_classless_routes(mut value: &[u8]) -> Vec<Route> {
     routes
 }
 
-/// The routes that the kernel accepts, in an order in which it does: a router must be in the subnet, or have a route
-/// on the link already.
+/// Drops the routes whose router is neither in the subnet nor covered by an on-link route, because the kernel would
+/// refuse them. Orders on-link routes before the routes that depend on them.
 fn usable_routes(routes: Vec<Route>, subnet: IpNet) -> Vec<Route> {
     let (mut usable, mut indirect): (Vec<Route>, Vec<Route>) =
         routes.into_iter().partition(|route| route.gw.is_none_or(|router| subnet.contains(&router)));
@@ -162,7 +164,7 @@ fn usable_routes(routes: Vec<Route>, subnet: IpNet) -> Vec<Route> {
     usable
 }
 
-/// The network of an address by its class, as option 33 has it. `None` for multicast addresses.
+/// Returns the class A, B or C network of a destination in option 33 (static routes), or `None` for other addresses.
 fn classful_network(address: Ipv4Addr) -> Option<IpNet> {
     let length = match address.octets()[0] {
         0..=127 => 8,

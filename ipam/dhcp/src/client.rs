@@ -1,4 +1,4 @@
-//! The DHCP client for one interface: gets an address, renews and releases it. Each function waits for the server.
+//! The blocking DHCP client for one interface: acquires, renews and releases an address.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -13,21 +13,21 @@ use crate::clock::now;
 use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER, ServerMessage};
 
 const BROADCAST: Mac = Mac([0xff; 6]);
-/// The largest packet of a link with the usual MTU.
+/// The size of the receive buffer: the usual Ethernet MTU.
 const MAX_PACKET: usize = 1500;
 /// The pause before a DHCPREQUEST is sent again.
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
-/// How often a waiting client looks whether it was cancelled.
+/// How often a waiting client checks whether it was cancelled.
 const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the client waits, as the options of the daemon say.
+/// The DHCP client's timeouts, from the daemon's command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// For the answer to the request for an offered address.
+    /// How long to wait for the reply to a DHCPREQUEST (`-timeout`).
     pub(crate) answer: Duration,
-    /// The longest pause before a message is sent again. The pauses begin with one second, and double.
+    /// The longest pause before a retransmission (`-resendmax`). The pauses begin with one second, and double.
     pub(crate) pause: Duration,
-    /// For everything.
+    /// How long acquiring an address may take in total (`-resendtimeout`).
     pub(crate) total: Duration,
 }
 
@@ -39,51 +39,52 @@ pub(crate) struct Server {
     pub(crate) mac: Mac,
 }
 
-/// A DHCPACK.
+/// The content of a DHCPACK: a lease that a server has granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ack {
     pub(crate) binding: Binding,
     pub(crate) server: Server,
-    /// When the request was sent, by [`now`]. The lease begins then.
+    /// The start of the lease: when the request was sent, in seconds since the boot.
     pub(crate) since: i64,
 }
 
-/// The answer to a request for an address.
+/// The outcome of a DHCPREQUEST.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Accepted(Ack),
     /// The client must not use the address (any more).
     Refused,
+    /// No server has replied in time.
     None,
 }
 
-/// To whom a request for an extension is sent.
+/// Which servers get the DHCPREQUEST that extends a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// To the server of the lease (state RENEWING).
+    /// Unicast to the server that granted the lease (state RENEWING).
     Server,
-    /// To all servers (state REBINDING).
+    /// Broadcast to all servers (state REBINDING).
     All,
 }
 
-/// The client of one interface.
+/// The DHCP client of one interface.
 pub(crate) struct Client<'a> {
     pub(crate) socket: DhcpSocket,
     pub(crate) mac: Mac,
-    /// A random number for the next messages.
+    /// The random transaction id (`xid`) of the client's messages.
     pub(crate) id: u32,
-    /// The options of each message.
+    /// The DHCP options that the client sends in each message.
     pub(crate) options: &'a Options,
-    /// If it is set, waiting ends with the error `Interrupted`.
+    /// A flag by which another thread aborts the wait for a server, with the error `Interrupted`.
     pub(crate) cancelled: Option<&'a AtomicBool>,
 }
 
 impl Client<'_> {
-    /// Gets an address, if possible the `wanted` one.
+    /// Acquires a lease by DHCPDISCOVER and DHCPREQUEST, if possible for the address `wanted`.
     ///
     /// # Errors
-    /// `TimedOut` if no server answers, `ConnectionRefused` if one has refused its own offer. Other errors if the
-    /// interface is down or deleted.
+    /// `TimedOut` if no server replies, `ConnectionRefused` if a server has refused the address that it offered. Other
+    /// errors if the interface is down or deleted.
     pub(crate) fn acquire(&self, wanted: Option<Ipv4Addr>, limits: Limits) -> io::Result<Ack> {
         let start = Instant::now();
         let end = start + limits.total;
@@ -114,7 +115,7 @@ impl Client<'_> {
                 Answer::Refused => failure = io::ErrorKind::ConnectionRefused,
                 Answer::None => {}
             }
-            // The pause before the next attempt.
+            // Pause until the next attempt. Unlike a sleep, this wait can be cancelled.
             self.wait(next, |_| false)?;
         }
         Err(failure.into())
@@ -139,7 +140,7 @@ impl Client<'_> {
         })
     }
 
-    /// Gives an address back. The server does not answer.
+    /// Sends a DHCPRELEASE. Servers do not reply to it.
     pub(crate) fn release(&self, address: Ipv4Addr, server: Server) -> io::Result<()> {
         let mut options = self.options.clone();
         options.insert(SERVER, server.ip.octets().to_vec());
@@ -156,9 +157,10 @@ impl Client<'_> {
         self.socket.send(&message.to_packet(), to)
     }
 
-    /// Sends a DHCPREQUEST to the MAC address `to` until it is answered.
+    /// Sends a DHCPREQUEST to `server.mac` repeatedly, until a reply arrives or the time `end` is reached.
     ///
-    /// Only the chosen `server` can refuse it: an authoritative server also refuses the addresses of other servers.
+    /// A DHCPNAK counts only if it comes from `server.ip`: an authoritative server also refuses the addresses of other
+    /// servers.
     fn request(
         &self,
         message: &ClientMessage<'_>,
@@ -190,7 +192,8 @@ impl Client<'_> {
         Ok(Answer::None)
     }
 
-    /// Waits for a message of a server that is `wanted`. Also returns the MAC address of its sender.
+    /// Waits until `end` for a server's message that `wanted` accepts. Returns the message and its sender's MAC
+    /// address.
     fn wait(&self, end: Instant, wanted: impl Fn(&ServerMessage) -> bool) -> io::Result<Option<(ServerMessage, Mac)>> {
         let mut buffer = [0; MAX_PACKET];
         loop {
@@ -198,7 +201,7 @@ impl Client<'_> {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             let until = (Instant::now() + CANCEL_INTERVAL).min(end);
-            // Longer packets are cut off, and then invalid.
+            // A packet that is longer than the buffer is truncated, and then fails to parse.
             if let Some((length, sender)) = self.socket.receive(&mut buffer, until)?
                 && let Some(message) = ServerMessage::parse(&buffer[..length.min(MAX_PACKET)], self.id).filter(&wanted)
             {
@@ -211,7 +214,7 @@ impl Client<'_> {
     }
 }
 
-/// Explains an error of [`Client::acquire`].
+/// Converts an error of [`Client::acquire`] to a CNI error that names the interface and the likely cause.
 pub(crate) fn explain(error: &io::Error, ifname: &str, limits: Limits) -> cni::Error {
     let seconds = limits.total.as_secs();
     match error.kind() {

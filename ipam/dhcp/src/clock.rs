@@ -1,4 +1,4 @@
-//! The clock of leases, and the back-off after failures.
+//! The clock for lease times, and the exponential back-off after failures.
 
 use std::time::SystemTime;
 
@@ -6,26 +6,27 @@ use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 use system::log;
 
-/// The log repeats a lasting failure after this time, in seconds.
+/// A persistent failure is logged at most once in this many seconds.
 const LOG_INTERVAL: i64 = 600;
 
-/// Seconds since the boot. Unlike `Instant`, they go on during a suspend. Unlike the time of day, they cannot be set.
+/// Returns the seconds since the boot (`CLOCK_BOOTTIME`). Unlike `Instant`, this clock keeps running during a suspend.
+/// Unlike the wall clock, it cannot be set.
 pub(crate) fn now() -> i64 {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.num_seconds())
 }
 
-/// The time of the boot, in seconds since 1970. It changes when the clock is set.
+/// Returns the boot time in seconds since 1970. The value changes when the wall clock is set.
 pub(crate) fn boot_time() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - now()
 }
 
-/// Consecutive failures of one task.
+/// Counts the consecutive failures of one task, for exponential back-off.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Backoff {
     failures: u32,
-    /// When the log has last reported them.
+    /// When a failure was last logged, in seconds since the boot.
     logged: Option<i64>,
-    /// The last failure.
+    /// The message of the last failure.
     pub(crate) reason: Option<String>,
 }
 
@@ -41,7 +42,7 @@ impl Backoff {
         now() + (1 << self.failures.min(20)).min(max_pause).max(1)
     }
 
-    /// Forgets the failures. Returns whether there was one.
+    /// Resets the back-off. Returns whether any failure was recorded.
     pub(crate) fn reset(&mut self) -> bool {
         std::mem::take(self).failures > 0
     }

@@ -1,4 +1,4 @@
-//! `dhcp daemon`: the arguments of the daemon, which are those of the reference plugin, and its socket.
+//! The command `dhcp daemon`: parses the same arguments as the reference plugin, and opens the daemon's socket.
 
 use std::ffi::OsString;
 use std::fs;
@@ -28,16 +28,16 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
   -broadcast            has no effect: servers always answer by broadcasts
 ";
 
-/// The arguments, after they were parsed.
+/// The parsed command line of `dhcp daemon`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Arguments {
     settings: Settings,
     pid_file: Option<PathBuf>,
-    /// A descriptor of the socket, if the plugin of 22bfaad has started this process.
+    /// COMPAT(0.1.0): the descriptor of the listening socket, which that release's plugin passes with `-listener`.
     listener: Option<i32>,
 }
 
-/// Runs the daemon with the arguments behind `daemon`.
+/// Runs the daemon. `arguments` are the words after `dhcp daemon`.
 #[must_use]
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
@@ -67,7 +67,7 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     let listener = match listener.or_else(systemd_listener) {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
         None => match listen(&settings.socket) {
-            // systemd has restarted this one while a plugin started another one.
+            // Another daemon has the socket: a plugin started it while systemd was restarting this process.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
             listener => listener?,
         },
@@ -75,7 +75,7 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     Daemon::open(settings).serve(&listener)
 }
 
-/// The first descriptor that systemd passes (`sd_listen_fds(3)`).
+/// Returns the listening socket's descriptor under systemd's socket activation (`sd_listen_fds(3)`).
 fn systemd_listener() -> Option<i32> {
     const SD_LISTEN_FDS_START: i32 = 3;
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
@@ -83,7 +83,7 @@ fn systemd_listener() -> Option<i32> {
     has_socket.then_some(SD_LISTEN_FDS_START)
 }
 
-/// Parses the arguments with the rules of Go: `-name value` or `-name=value`, with one or two dashes.
+/// Parses the arguments like Go's package `flag`: `-name value` or `-name=value`, with one or two dashes.
 fn parse(arguments: &[String]) -> Result<Arguments, String> {
     let limits =
         Limits { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
@@ -121,7 +121,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
     Ok(parsed)
 }
 
-/// Parses a time like Go: numbers with units, `1m30s`.
+/// Parses a duration in Go's format, for example `1m30s`.
 fn duration(text: &str) -> Option<Duration> {
     let mut rest = text;
     let mut total = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! Reads and checks the configuration.
+//! Parses and validates the configuration of the plugin `dhcp`.
 
 use std::path::PathBuf;
 
@@ -10,13 +10,13 @@ use crate::message::{
     VENDOR_CLASS, WANTED_OPTIONS,
 };
 
-/// The default of `daemonSocketPath`, as in the reference plugin.
+/// Returns the default of `daemonSocketPath`, as in the reference plugin.
 #[must_use]
 pub fn default_socket() -> PathBuf {
     system::user_namespace::run_path("/run/cni/dhcp.sock")
 }
 
-/// Names of options, as in dhcp-options(5). All others are numbers.
+/// The DHCP options that a configuration can give by name, as in dhcp-options(5). Other options are given by number.
 const NAMES: [(&str, u8); 6] = [
     ("dhcp-client-identifier", CLIENT_ID),
     ("subnet-mask", SUBNET_MASK),
@@ -26,19 +26,19 @@ const NAMES: [(&str, u8); 6] = [
     ("vendor-class-identifier", VENDOR_CLASS),
 ];
 
-/// The options that a client asks for. The reference plugin asks for the first two.
+/// The options that the client requests by default. The reference plugin requests only the subnet mask and the routers.
 const DEFAULT_OPTIONS: [u8; 5] = [SUBNET_MASK, ROUTERS, NAME_SERVERS, DOMAIN_NAME, CLASSLESS_ROUTES];
 
-/// The configuration, as ADD needs it.
+/// The keys of `ipam` that ADD needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conf {
-    /// What the client sends: `provide`, and the options that it asks for.
+    /// The DHCP options that the client sends: the key `provide`, and the parameter request list (option 55).
     pub(crate) options: Options,
-    /// The metric of all routes; 0 leaves it to the kernel.
+    /// The metric of all routes. 0 means the kernel's default.
     pub(crate) priority: u32,
 }
 
-/// The key `daemonSocketPath`. DEL and GC need nothing else.
+/// Returns the daemon's socket from the key `daemonSocketPath`. DEL and GC read no other key.
 pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
     let ipam = request.ipam()?;
     let path = ipam.as_ref().map(|ipam| ipam.text("daemonSocketPath")).transpose()?.flatten();
@@ -48,7 +48,7 @@ pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
 impl Conf {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))?;
-        // Other plugins check CNI_ARGS. Here every pair is a possible value.
+        // Unlike other plugins, accept unknown keys in CNI_ARGS: `fromArg` may name any of them.
         let argument =
             |name: &str| request.args.split(';').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
         let mut options = Options::new();
@@ -85,11 +85,11 @@ impl Conf {
     }
 }
 
-/// The key `option`: a name or a number, as text. `None` if it is missing.
+/// Returns the DHCP option that an entry's key `option` gives by name or number, or `None` if the key is missing.
 fn option_number(entry: &Node<'_>) -> Result<Option<u8>, Error> {
     let Some(text) = entry.text("option")? else { return Ok(None) };
     let named = NAMES.iter().find(|(name, _)| *name == text).map(|(_, number)| *number);
-    // 0 and 255 have no value.
+    // The options 0 (pad) and 255 (end) cannot carry a value.
     let number = named.or_else(|| text.parse().ok()).filter(|number| (1..255).contains(number));
     let names = NAMES.map(|(name, _)| name).join(", ");
     number.map(Some).ok_or_else(|| {

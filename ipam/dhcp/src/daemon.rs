@@ -1,5 +1,5 @@
-//! The daemon's main loop: it answers requests, and starts the work that is due for the leases. `daemon_client`
-//! starts it.
+//! The daemon's main loop: handles the plugin's requests, and schedules the renewal of leases. The module
+//! `daemon_client` starts the daemon.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,13 +28,13 @@ use crate::protocol::{DaemonRequest, unknown_command};
 use crate::settings::Settings;
 use crate::socket::{lock, log_file};
 
-/// How often the daemon looks for work that is due. No longer timer is used, so none is late after a suspend.
+/// How often the daemon checks for due leases. It polls, because a long timer would fire late after a suspend.
 const TICK: Duration = Duration::from_secs(1);
-/// How often it looks for containers that have ended, and whether it is still needed.
+/// How often the daemon checks for ended containers, and whether it can exit.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-/// The file descriptors that a thread needs at most for a lease.
+/// The maximum number of file descriptors that a worker thread needs for one lease.
 const FILES_PER_WORKER: rlim_t = 8;
-/// The most threads that work in the background.
+/// The maximum number of worker threads that renew leases.
 const MAX_WORKERS: rlim_t = 256;
 
 /// Which leases [`Daemon::schedule`] queues.
@@ -46,22 +46,22 @@ enum Scan {
     Sweep,
 }
 
-/// The daemon.
+/// The state of `dhcp daemon`: its leases, and the threads that work on them.
 pub(crate) struct Daemon {
     leases: Leases,
-    /// Number of requests that are answered now.
+    /// The number of requests in progress.
     requests: AtomicUsize,
-    /// The leases that are due, with the next one last.
+    /// The due leases that wait for a worker thread. Workers pop from the end.
     queue: Mutex<Vec<Attachment>>,
-    /// The leases for which a thread works in the background.
+    /// The leases that a worker thread is processing.
     working: Mutex<BTreeSet<Attachment>>,
     max_workers: usize,
 }
 
 impl Daemon {
-    /// Reads the leases of an earlier process.
+    /// Creates the daemon, and loads the leases that an earlier daemon has saved.
     pub(crate) fn open(settings: Settings) -> Arc<Self> {
-        // A half of the descriptors is for network namespaces, a quarter for workers, and the rest for requests.
+        // Half of the file descriptors are for network namespaces, a quarter for workers, and the rest for requests.
         let files = raise_file_limit();
         let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
         Arc::new(Self {
@@ -74,12 +74,10 @@ impl Daemon {
     }
 
     /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
-    ///
-    /// # Errors
-    /// If the socket cannot be used.
     pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        // No channel: its thread-local storage would cost each call of each plugin an mmap(2).
+        // Use a static instead of a channel. All plugins share this binary, and a channel's thread-local storage would
+        // add an mmap(2) to every plugin call.
         static UPGRADE: OnceLock<NewBinary> = OnceLock::new();
         watch_binary(|binary| drop(UPGRADE.set(binary)));
 
@@ -87,7 +85,8 @@ impl Daemon {
         let mut next_tick = Instant::now();
         let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
         loop {
-            // A request that waits for a server is finished first. The new binary repeats the work in the background.
+            // Execute the new binary only when no request is in progress. Renewals may be interrupted, because the new
+            // binary repeats them.
             if self.requests.load(Ordering::SeqCst) == 0
                 && let Some(binary) = UPGRADE.get()
             {
@@ -113,7 +112,7 @@ impl Daemon {
         }
     }
 
-    /// Waits for a connection, and answers it in a thread of its own.
+    /// Waits for a connection, and handles its request in a new thread.
     fn accept(self: &Arc<Self>, listener: &UnixListener, timeout: Duration) {
         let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
         let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], timeout);
@@ -121,7 +120,8 @@ impl Daemon {
             Ok((stream, _)) => stream,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Err(error) => {
-                // The connection stays in the queue, for example until a file descriptor is free.
+                // Sleep to avoid a busy loop: the connection stays in the backlog, for example until a file descriptor
+                // is free.
                 log::warn(format!("accept a connection: {error}"));
                 let _ = poll(&mut [], timeout);
                 return;
@@ -138,8 +138,7 @@ impl Daemon {
         }
     }
 
-    /// Queues the leases that are due, the longest waiting first, and starts threads for them. With `is_sweep`, also
-    /// those whose container has ended.
+    /// Queues the leases that `scan` selects, the most overdue first, and starts worker threads for them.
     fn schedule(self: &Arc<Self>, scan: Scan) {
         let now = now();
         let mut due = self.leases.select(|renewal| {
@@ -159,7 +158,7 @@ impl Daemon {
         }
     }
 
-    /// Works for the leases in the queue until it is empty.
+    /// Runs a worker thread: maintains the queued leases until the queue is empty.
     fn work(&self) {
         while let Some(attachment) = self.take_from_queue() {
             self.leases.maintain(&attachment);
@@ -178,18 +177,18 @@ impl Daemon {
         Some(attachment)
     }
 
-    /// Runs a function in a thread of its own, because it waits for a server. Returns whether the thread has started.
+    /// Runs `work` in a new thread, so that it can wait for a DHCP server. Returns whether the thread has started.
     fn spawn(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) -> bool {
         let daemon = Arc::clone(self);
         let spawned = thread::Builder::new().stack_size(256 << 10).spawn(move || work(&daemon));
         spawned.inspect_err(|error| log::warn(format!("start a thread: {error}"))).is_ok()
     }
 
-    /// Removes the socket if a plugin has started the daemon and there is no lease left. The next plugin starts another
-    /// one.
+    /// Removes the socket and returns `true` if the daemon can exit: a plugin has started it, and no lease or request
+    /// is left. The next ADD starts a new daemon.
     fn end_if_idle(&self, listener: &UnixListener, socket_inode: Option<u64>) -> io::Result<bool> {
         let Settings { socket, started_by_plugin, .. } = &self.leases.settings;
-        // The requests come first: one that has ended has added its lease.
+        // Check the requests before the leases: a request adds its lease before it finishes, so neither is missed.
         if !started_by_plugin || self.requests.load(Ordering::SeqCst) > 0 || !self.leases.is_empty() {
             return Ok(false);
         }
@@ -197,7 +196,7 @@ impl Daemon {
         let _lock = lock(socket)?;
         let has_pending_connection =
             poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
-        // After the way back to the reference plugins, the path may be the socket of their daemon.
+        // Compare the inode: after a switch back to the reference plugins, their daemon may have a socket at this path.
         if !has_pending_connection && inode(socket) == socket_inode {
             file::remove(socket)?;
             let _ = fs::remove_file(log_file(socket));
@@ -214,7 +213,7 @@ impl Daemon {
         }
 
         let response = self.run(&line).map_or_else(|error| error.print(None), |json| json.to_string());
-        // The plugin may have been killed.
+        // Ignore errors: the plugin may have been killed.
         let _ = (&*stream).write_all(format!("{}\n", response.replace('\n', " ")).as_bytes());
     }
 
@@ -238,7 +237,8 @@ fn inode(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.ino())
 }
 
-/// Raises the limit of open files, which the daemon has inherited from the runtime, as far as it may. Returns it.
+/// Raises the soft `RLIMIT_NOFILE`, which is inherited from the runtime, to the hard limit. Returns the resulting
+/// limit.
 fn raise_file_limit() -> rlim_t {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)

@@ -1,4 +1,4 @@
-//! Asks the daemon, and starts it if it does not run.
+//! Sends the plugin's requests to the daemon, and starts the daemon if it is not running.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -16,13 +16,13 @@ use system::socket::{self, Framing};
 use crate::protocol::DaemonRequest;
 use crate::socket::{leases_directory, lock, log_file};
 
-/// How long the daemon may need for a response. Its own timeout is shorter, unless its arguments say something else.
+/// How long the plugin waits for the daemon's response. This is longer than the daemon's default DHCP timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The plugin's side of the daemon's socket.
 pub(crate) struct DaemonClient<'a> {
     pub(crate) socket: &'a Path,
-    /// `CNI_PATH`, where its program is.
+    /// The value of `CNI_PATH`, in which the daemon's binary is searched.
     pub(crate) path: &'a str,
 }
 
@@ -30,7 +30,7 @@ impl DaemonClient<'_> {
     /// Sends a request, and returns the response. Starts the daemon if it does not run.
     ///
     /// # Errors
-    /// The error of the response. Also if the process cannot be started, or if it is that of the reference plugin.
+    /// If the daemon responds with an error or cannot be started, or if the reference plugin's daemon has the socket.
     pub(crate) fn ask(&self, request: &DaemonRequest) -> Result<Json, Error> {
         let failed = |error: io::Error| {
             Error::new(Code::Io, format!("error dialing DHCP daemon: {}: {error}", self.socket.display()))
@@ -38,7 +38,7 @@ impl DaemonClient<'_> {
         };
         let line = serde_json::to_string(request).map_err(|error| failed(error.into()))?;
 
-        // The daemon may end when it has no lease left, just before it accepts the connection.
+        // Retry: an idle daemon may exit just before it would accept the connection.
         for _ in 0..3 {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
@@ -48,7 +48,7 @@ impl DaemonClient<'_> {
                     if !matches!(request, DaemonRequest::Del(_)) {
                         return Err(error);
                     }
-                    // A container must stop. The server lets the lease expire.
+                    // DEL must succeed, so that the container can stop. The lease expires on the DHCP server.
                     eprintln!("warning: the lease is not released: {error}");
                     return parse_response("{}");
                 }
@@ -60,7 +60,7 @@ impl DaemonClient<'_> {
         Err(failed(ErrorKind::UnexpectedEof.into()))
     }
 
-    /// Whether there may be a lease: the daemon runs, or has left a file.
+    /// Whether any lease may exist: the daemon is running, or has left a lease file.
     pub(crate) fn may_have_leases(&self) -> bool {
         UnixStream::connect(self.socket).is_ok()
             || fs::read_dir(leases_directory(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
@@ -92,7 +92,8 @@ impl DaemonClient<'_> {
         start_daemon(&program, self.socket)
     }
 
-    /// The error if the daemon of the reference plugin answers: which service to stop.
+    /// Returns the error for a socket that the reference plugin's daemon occupies. It names the service or process to
+    /// stop.
     fn reference_daemon_error(&self, stream: &UnixStream) -> Error {
         let id = socket::peer(stream).unwrap_or_default();
         let unit = RunningProcess::open(id, &[]).and_then(|process| process.service());
@@ -108,16 +109,13 @@ impl DaemonClient<'_> {
 }
 
 /// Starts `dhcp daemon`, and waits until it listens on the socket.
-///
-/// # Errors
-/// If it does not start.
 pub fn start_daemon(program: &Path, socket: &Path) -> io::Result<()> {
     let arguments = ["daemon", "-socketpath", &socket.to_string_lossy()];
     Daemon { name: "cni-dhcp", program, arguments: &arguments, log: &log_file(socket) }
         .start(|| UnixStream::connect(socket).is_ok())
 }
 
-/// Whether no process listens at the socket.
+/// Whether an error of connect(2) means that no process listens on the socket.
 fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }

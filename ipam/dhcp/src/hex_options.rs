@@ -1,4 +1,4 @@
-//! DHCP options in JSON, for `#[serde(with)]`: an object with their numbers, and their values in hexadecimal digits.
+//! Serializes DHCP options for `#[serde(with)]`, as a JSON object that maps each option number to a hex string.
 
 use std::collections::BTreeMap;
 

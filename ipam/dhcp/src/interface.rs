@@ -24,8 +24,8 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
-    /// Finds an interface by its index, because it may be renamed. `known` is what [`Interface::identity`] has
-    /// returned; without it, the name is used.
+    /// Opens a container's interface. With `known`, from an earlier [`Interface::identity`], finds it by index, because
+    /// it may have been renamed. Otherwise finds it by `ifname`.
     pub(crate) fn open(netns: &File, ifname: &str, known: Option<LinkIdentity>) -> Result<Self, Error> {
         let path = format!("/proc/thread-self/fd/{}", netns.as_raw_fd());
         let sandbox = Sandbox::open(&path, false).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
@@ -37,7 +37,8 @@ impl Interface {
         };
         let link = linux.link(Netns::Sandbox, &name)?;
         let link = link.ok_or_else(|| Error::internal(format!("there is no interface {ifname} in the sandbox")))?;
-        // KubeVirt renames the interface, and gives its MAC address to the virtual machine.
+        // Keep the saved MAC address for a renamed interface: KubeVirt renames it, and moves its MAC address to the
+        // virtual machine.
         let mac = match known {
             Some(known) if link.name != ifname => known.mac,
             _ => link.mac.unwrap_or(Mac([0; 6])),
@@ -45,7 +46,7 @@ impl Interface {
         Ok(Self { linux, link, mac })
     }
 
-    /// The index, and the MAC address of the client.
+    /// Returns the interface's index, and the MAC address by which the DHCP server knows it.
     pub(crate) const fn identity(&self) -> LinkIdentity {
         LinkIdentity { index: self.link.index, mac: self.mac }
     }
@@ -54,14 +55,16 @@ impl Interface {
         if self.link.up { Ok(()) } else { self.apply(Change::Up(self.name(), true), &[]) }
     }
 
-    /// Opens the DHCP client. It needs only one file descriptor while it waits.
+    /// Converts the interface into a DHCP client. This closes the netlink sockets, so a waiting client holds only one
+    /// file descriptor.
     pub(crate) fn into_client(mut self, options: &Options) -> Result<Client<'_>, Error> {
         let [_, _, a, b, c, d] = self.linux.random_mac().0;
         let socket = self.linux.open_dhcp_socket(Netns::Sandbox, self.link.index)?;
         Ok(Client { socket, mac: self.mac, id: u32::from_be_bytes([a, b, c, d]), options, cancelled: None })
     }
 
-    /// Reads what the interface has with this binding.
+    /// Takes a snapshot of the interface's routes before `binding` is replaced. The snapshot has no routes if the
+    /// interface lacks the binding's address.
     pub(crate) fn read(&mut self, binding: &Binding) -> Result<Former, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
         let routes = if has_address { Some(self.routes()?) } else { None };
@@ -73,11 +76,12 @@ impl Interface {
         self.apply(Change::DeleteAddress(self.name(), Address::new(binding.net(), false)), &[EADDRNOTAVAIL])
     }
 
-    /// Replaces the `former` address and routes by those of a binding. It can be repeated after a failure.
+    /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
+    /// failure.
     pub(crate) fn configure(&mut self, former: &Former, to: &Binding, priority: u32) -> Result<(), Error> {
         let Former { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {
-            // First, because the kernel deletes all addresses of a subnet with the oldest one.
+            // Delete the old address first: deleting a subnet's primary address also deletes its secondary addresses.
             self.delete_address(from)?;
         }
         self.apply(Change::AddAddress(self.name(), Address::new(to.net(), false)), &[EEXIST])?;
@@ -88,7 +92,8 @@ impl Interface {
         self.replace_routes(&Transition { from, to, routes, link, priority, rivals: &rivals })?;
         self.replace_source_rules(from, to)?;
 
-        // Setting the MAC address makes the kernel announce the address. Ignore errors: ipvlan cannot do that.
+        // Setting the MAC address makes the kernel send a gratuitous ARP for the new IP address. Ignore errors: ipvlan
+        // cannot set a MAC address.
         if let Some(mac) = self.link.mac {
             let _ = self.apply(Change::Mac(self.name(), mac), &[]);
         }
@@ -97,7 +102,7 @@ impl Interface {
 
     fn replace_routes(&mut self, transition: &Transition<'_>) -> Result<(), Error> {
         let mut wanted = [transition.routes_of_lease(), transition.other_routes()].concat();
-        // A gateway needs a route on the link.
+        // Add on-link routes first: the kernel accepts a gateway only if it is reachable.
         wanted.sort_by_key(|route| route.gateway.is_some());
 
         let existing = self.routes()?;
@@ -106,12 +111,13 @@ impl Interface {
             match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
                 Ok(()) => {}
                 Err(error) if is_of(route, transition.to) => outcome = Err(error),
-                // Its gateway is not in the new subnet.
+                // A route that is not from the lease may fail, because its gateway is outside of the new subnet.
                 Err(error) => log::warn(format!("a route of {} is lost: {error}", transition.from.address)),
             }
         }
 
-        // `sbr` has moved the route to the subnet out of the main table. The kernel has created it there again.
+        // Delete the replaced routes. Also delete the subnet route that the kernel has added to the main table with the
+        // new address, if `sbr` had moved it to another table.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same(route, other))) {
             let is_moved =
@@ -124,7 +130,7 @@ impl Interface {
         outcome
     }
 
-    /// Lets the routing rules of `sbr` select the new address.
+    /// Changes the source address in the plugin `sbr`'s routing rules to the new address.
     fn replace_source_rules(&mut self, from: &Binding, to: &Binding) -> Result<(), Error> {
         if from.address == to.address {
             return Ok(());
@@ -136,7 +142,7 @@ impl Interface {
         Ok(())
     }
 
-    /// The IPv4 routes.
+    /// Returns the interface's IPv4 routes.
     fn routes(&mut self) -> Result<Vec<Route>, Error> {
         let mut routes = self.linux.routes(Netns::Sandbox, self.link.index)?;
         routes.retain(|route| route.dst.addr().is_ipv4());
@@ -147,6 +153,7 @@ impl Interface {
         LinkName::Index(self.link.index)
     }
 
+    /// Applies one change in the sandbox. The errno values in `ignored` count as success.
     fn apply(&mut self, change: Change, ignored: &[i32]) -> Result<(), Error> {
         match self.linux.apply(Netns::Sandbox, &[change]).pop() {
             Some(Err(error)) if !ignored.contains(&error.errno) => Err(error.into()),

@@ -8,7 +8,7 @@ use crate::client::Server;
 use crate::clock::now;
 use crate::message::Options;
 
-/// An attachment of a container.
+/// The attachment to which a lease belongs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Attachment {
     pub(crate) network: String,
@@ -17,15 +17,15 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    /// The identifier by which servers know the client (option 61), as the reference plugin sends it: the first byte
-    /// says that it is no MAC address.
+    /// Returns the client identifier (option 61) in the reference plugin's format. The leading 0 is the type for "not a
+    /// hardware address".
     pub(crate) fn client_id(&self) -> Vec<u8> {
         let mut text = format!("\0{}/{}/{}", self.container, self.network, self.ifname).into_bytes();
         text.truncate(255);
         text
     }
 
-    /// The name of the file with its lease.
+    /// Returns the name of the attachment's lease file.
     pub(crate) fn file_name(&self) -> String {
         OwnerTag::short_hash(&format!("{}\n{}\n{}", self.network, self.container, self.ifname))
     }
@@ -35,21 +35,21 @@ impl Attachment {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum State {
-    /// A server has acknowledged it.
+    /// A server has acknowledged the lease.
     #[default]
     Bound,
-    /// The server has refused it, or it has expired. The interface must not have the address.
+    /// The lease was refused or has expired. The address must be removed from the interface.
     Ended,
-    /// Its file was lost, so its end is unknown. The interface keeps the address until a server answers.
+    /// The lease's file was lost, so its expiry is unknown. The interface keeps the address until a server replies.
     Unconfirmed,
 }
 
-/// What an interface had before its lease ended or changed.
+/// The address and routes that an interface had before its lease ended or changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Former {
     pub(crate) binding: Binding,
-    /// Its IPv4 routes, which the kernel deletes with the address. `None` if it did not have the address: KubeVirt
-    /// gives that to a virtual machine.
+    /// The interface's IPv4 routes, saved because the kernel deletes them with the address. `None` if the interface did
+    /// not have the address, for example because KubeVirt has moved it to a virtual machine.
     pub(crate) routes: Option<Vec<Route>>,
 }
 
@@ -61,48 +61,52 @@ pub(crate) struct LinkIdentity {
     pub(crate) mac: Mac,
 }
 
-/// A lease.
+/// The DHCP lease of one attachment, with everything that is needed to renew it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) attachment: Attachment,
-    /// `CNI_NETNS` of ADD.
+    /// The path of the network namespace, from `CNI_NETNS` of ADD.
     pub(crate) netns: String,
-    /// Inode of the network namespace: the path may be used again, for example that of a process.
+    /// The inode of the network namespace. It reveals that a path like `/proc/PID/ns/net` was reused for another
+    /// namespace.
     pub(crate) inode: u64,
-    /// The index of the interface, and its MAC address at ADD. The files of 22bfaad do not have them.
+    /// The container's interface.
+    ///
+    /// COMPAT(0.1.0): `None` in that release's lease files.
     pub(crate) link: Option<LinkIdentity>,
     /// The metric of the routes.
     pub(crate) priority: u32,
-    /// What the client sends with each message.
+    /// The DHCP options that the client sends in each message.
     pub(crate) sent: Options,
     pub(crate) state: State,
     pub(crate) binding: Binding,
     pub(crate) server: Server,
-    /// When the server gave or extended it, by [`now`].
+    /// When the server granted or last extended the lease, in seconds since the boot.
     pub(crate) since: i64,
-    /// Whether the address or the routes are not those of ADD any more.
+    /// Whether the address or the routes have changed since ADD.
     pub(crate) has_changed: bool,
-    /// Set until the interface and the container's names follow a new binding.
+    /// The previous configuration, kept until the new binding is applied to the interface and to the container's DNS
+    /// names.
     pub(crate) former: Option<Former>,
 }
 
 impl Lease {
-    /// When the client asks its server to extend the lease (T1).
+    /// Returns when the client asks its own server to extend the lease (T1), in seconds since the boot.
     pub(crate) fn renewal(&self) -> i64 {
         self.since + self.binding.renewal_time()
     }
 
-    /// When the client asks any server (T2).
+    /// Returns when the client asks any server to extend the lease (T2), in seconds since the boot.
     pub(crate) fn rebinding(&self) -> i64 {
         self.since + self.binding.rebinding_time()
     }
 
-    /// When the address must not be used any more.
+    /// Returns when the lease expires, in seconds since the boot.
     pub(crate) fn end(&self) -> i64 {
         self.since + self.binding.duration()
     }
 
-    /// Whether a server has given the address, and its time is not over.
+    /// Whether a server has acknowledged the lease, and it has not expired.
     pub(crate) fn is_valid(&self) -> bool {
         self.state == State::Bound && now() < self.end()
     }

@@ -1,4 +1,6 @@
-//! The JSON in the file of a lease. The keys that have a default are missing in the files of 22bfaad.
+//! The JSON format of a lease file.
+//!
+//! COMPAT(0.1.0): that release's files lack the keys that have a default.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,7 +16,7 @@ use crate::hex_options;
 use crate::lease::{Attachment, Former, Lease, LinkIdentity, State};
 use crate::message::Options;
 
-/// A [`Lease`] in its file.
+/// The serialized form of a [`Lease`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LeaseFile {
@@ -38,7 +40,8 @@ struct LeaseFile {
     received: Options,
     server: Ipv4Addr,
     server_mac: String,
-    /// The start of the lease in seconds since 1970. It counts only without `since_boot`, because the clock may be set.
+    /// The start of the lease in seconds since 1970. Used only if `since_boot` is missing, because the wall clock can
+    /// jump.
     since: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since_boot: Option<u64>,
@@ -48,7 +51,7 @@ struct LeaseFile {
     former: Option<SavedFormer>,
 }
 
-/// A [`Former`] in the file.
+/// The serialized form of a [`Former`].
 #[derive(Serialize, Deserialize)]
 struct SavedFormer {
     address: Ipv4Addr,
@@ -58,7 +61,7 @@ struct SavedFormer {
     routes: Option<Vec<SavedRoute>>,
 }
 
-/// A [`Route`] in the file.
+/// The serialized form of a [`Route`].
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 struct SavedRoute(#[serde(with = "RouteKeys")] Route);
@@ -84,7 +87,7 @@ struct RouteKeys {
 }
 
 impl Lease {
-    /// The content of the lease's file.
+    /// Returns the content of the lease's file.
     pub(crate) fn to_json(&self) -> serde_json::Result<String> {
         let lease = self.clone();
         serde_json::to_string(&LeaseFile {
@@ -150,14 +153,14 @@ mod tests {
     const BOUND_A10C115D: &str = include_str!("../tests/golden/a10c115d/bound.json");
     const ENDED_A10C115D: &str = include_str!("../tests/golden/a10c115d/ended.json");
 
-    /// The file with another number for a key.
+    /// Returns the file's content with the value of `key` replaced by `number`.
     fn with_number(file: &str, key: &str, number: i64) -> String {
         let key = format!("\"{key}\":");
         let (before, after) = file.split_once(&key).unwrap();
         format!("{before}{key}{number}{}", after.trim_start_matches(|digit: char| digit.is_ascii_digit()))
     }
 
-    /// A file of 22bfaad, whose lease of an hour began at this time.
+    /// Returns a lease file of 0.1.0, whose one-hour lease began at `since`.
     fn released_file(since: i64) -> String {
         with_number(BOUND_22BFAAD, "since", since)
     }

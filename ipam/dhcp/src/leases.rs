@@ -23,17 +23,17 @@ use crate::renewal::Renewal;
 use crate::settings::Settings;
 use crate::store;
 
-/// CHECK found a difference.
+/// The CNI error code for a lease that is missing, has ended or differs from prevResult.
 pub(crate) const DRIFT: Code = Code::Other(100);
 
-/// The place for the lease of an attachment.
+/// An attachment's entry in the table of leases, with the locks that protect its lease.
 #[derive(Debug, Default)]
 struct Slot {
-    /// Locked by the thread that changes the lease, also while it waits for a server.
+    /// The lock that a thread holds while it changes the lease, including the wait for a DHCP server.
     writer: Mutex<()>,
-    /// Locked only to copy or replace it, so CHECK does not wait for a server.
+    /// The lease. This mutex is held only to copy or replace the value, so CHECK never waits for a DHCP server.
     renewal: Mutex<Option<Renewal>>,
-    /// Set while a request waits for `writer`. It cancels the exchange in the background.
+    /// Set while a request waits for `writer`. It makes a worker thread cancel its DHCP exchange, and release `writer`.
     is_wanted: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl Slot {
     }
 }
 
-/// The sandbox and the client that a request names.
+/// The opened sandbox and the DHCP options of an ADD or REPAIR request.
 struct Target {
     attachment: Attachment,
     path: String,
@@ -60,12 +60,13 @@ struct Target {
 /// All leases of the daemon.
 pub(crate) struct Leases {
     pub(crate) settings: Settings,
-    /// How many file descriptors may keep network namespaces. Further leases open theirs when they need it.
+    /// How many file descriptors may be used to keep network namespaces open. Further leases open their namespace on
+    /// demand.
     max_open_netns: rlim_t,
     slots: Mutex<BTreeMap<Attachment, Arc<Slot>>>,
 }
 
-/// Locks a mutex, also if a thread has panicked while it held it: each value is complete at all times.
+/// Locks a mutex, and ignores poisoning: the daemon's protected values are consistent at all times.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -91,12 +92,14 @@ impl Leases {
         locked(&self.slots).is_empty()
     }
 
-    /// Returns the file if descriptors are plentiful. The kernel assigns the lowest free number.
+    /// Returns `netns` if the daemon can afford to keep it open. The descriptor's number shows how many files are open,
+    /// because the kernel assigns the lowest free number.
     fn keep_open(&self, netns: File) -> Option<File> {
         (rlim_t::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
     }
 
-    /// Changes the slot of an attachment for a request, which takes precedence over the work in the background.
+    /// Locks an attachment's slot for a request, and calls `change`. Cancels a worker thread's DHCP exchange for that
+    /// slot.
     fn write<T>(&self, attachment: &Attachment, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
         slot.is_wanted.store(true, Ordering::SeqCst);
@@ -118,7 +121,7 @@ impl Leases {
         }
     }
 
-    /// What `select` returns for the leases.
+    /// Calls `select` for each lease, and collects the results that are `Some`.
     pub(crate) fn select<T>(&self, select: impl Fn(&Renewal) -> Option<T>) -> Vec<T> {
         locked(&self.slots).values().filter_map(|slot| select(locked(&slot.renewal).as_ref()?)).collect()
     }
@@ -133,7 +136,7 @@ impl Leases {
 
             let earlier = slot.get().map(|renewal| renewal.lease).filter(|lease| lease.inode == target.inode);
             let ack = match earlier {
-                // A second ADD, for example after a plugin was killed.
+                // Reuse the lease for a repeated ADD, for example after the plugin was killed.
                 Some(lease) if lease.is_valid() => {
                     Ack { binding: lease.binding, server: lease.server, since: lease.since }
                 }
@@ -197,7 +200,7 @@ impl Leases {
         Renewal::new(lease, self.keep_open(netns))
     }
 
-    /// CHECK: returns the address if the container can use it. It does not wait for a server.
+    /// CHECK: returns the leased address, or why the container cannot use it. Never waits for a DHCP server.
     pub(crate) fn check(&self, attachment: &Attachment) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
@@ -215,8 +218,8 @@ impl Leases {
         locked(&self.slots).get(attachment)?.get()
     }
 
-    /// REPAIR: asks for the address of a container whose lease is lost. With `wait`, it asks a server at once, also for
-    /// a lease that has ended; otherwise that is done in the background.
+    /// REPAIR: requests a container's address again if its lease is lost. With `request.wait`, contacts a server at
+    /// once, also for an ended lease. Otherwise a worker thread does so later.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {
@@ -236,12 +239,12 @@ impl Leases {
         self.check(attachment)
     }
 
-    /// An unconfirmed lease of the address in a request.
+    /// Creates an unconfirmed lease for the address in a REPAIR request.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
         let target = self.open_target(&request.lease)?;
         let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
         if request.wait {
-            // 22bfaad brought the interface down at the end of a lease.
+            // COMPAT(0.1.0): that release brought the interface down at the end of a lease.
             interface.bring_up()?;
         }
 
@@ -251,7 +254,7 @@ impl Leases {
         Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
     }
 
-    /// Does the work that is due for a lease, or releases it if its container has ended.
+    /// Renews or applies a lease if that is due. Releases the lease if its container has ended.
     pub(crate) fn maintain(&self, attachment: &Attachment) {
         let Some(slot) = locked(&self.slots).get(attachment).cloned() else { return };
         let writer = locked(&slot.writer);
@@ -267,24 +270,25 @@ impl Leases {
         self.remove_if_unused(attachment, slot);
     }
 
-    /// DEL: gives the address of an attachment back, if it has one.
+    /// DEL: releases an attachment's lease, if it has one.
     pub(crate) fn release(&self, attachment: &Attachment) {
         self.write(attachment, |slot| self.release_slot(attachment, slot));
     }
 
     fn release_slot(&self, attachment: &Attachment, slot: &Slot) {
-        // The server must not learn that the address is free before the file is deleted: a new daemon would renew it.
+        // Delete the file before sending DHCPRELEASE. Otherwise, after a crash, a new daemon would renew a released
+        // address.
         if let Err(error) = store::remove(&self.settings.socket, attachment) {
             log::warn(error);
         }
         let Some(mut renewal) = locked(&slot.renewal).take() else { return };
         if let Err(error) = renewal.release(&self.settings) {
-            // The server will notice that the lease is not renewed.
+            // Only warn: without renewals, the lease expires on the server.
             log::warn(format!("{} was not given back: {error}", renewal.lease.binding.address));
         }
     }
 
-    /// GC: gives back the addresses of all attachments of a network that are not valid.
+    /// GC: releases the leases of a network's attachments that are not in `valid`.
     pub(crate) fn release_invalid(&self, network: &str, valid: &[ValidAttachment]) {
         let mut invalid: Vec<Attachment> = locked(&self.slots).keys().cloned().collect();
         invalid.retain(|attachment| {

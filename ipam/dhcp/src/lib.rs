@@ -1,10 +1,10 @@
 //! The IPAM plugin `dhcp`: containers get their addresses from a DHCP server, like other machines of the LAN.
 //!
-//! The plugin itself is short-lived. An address must be renewed, so `daemon` has the leases; `command` parses its
-//! arguments. The plugin starts it when it is needed, and asks it through a Unix socket (`daemon_client`, `protocol`).
+//! The plugin is short-lived, but leases must be renewed. So a daemon holds them (modules `daemon` and `command`). The
+//! plugin starts the daemon on demand, and sends it requests through a Unix socket (`daemon_client`, `protocol`).
 //!
-//! `leases` is the daemon's table of leases, and `renewal` what happens to each over time. `client` exchanges the
-//! packets of `message` with the servers, and `interface` changes the container's address and routes.
+//! `leases` is the daemon's table of leases, and `renewal` is the state machine of one lease. `client` exchanges the
+//! packets of `message` with DHCP servers, and `interface` changes the container's address and routes.
 
 #![forbid(unsafe_code)]
 
@@ -43,10 +43,10 @@ use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachmen
 pub use command::run as run_daemon;
 pub use conf::default_socket;
 
-/// A request that every daemon answers, and that changes nothing.
+/// A request without side effects that the DHCP daemons of all releases understand.
 pub const PING: &str = r#"{"command":"STATUS"}"#;
 
-/// Whether the daemon at the default socket has the file of a lease.
+/// Whether the daemon at the default socket has saved any lease.
 #[must_use]
 pub fn has_leases() -> bool {
     let directory = socket::leases_directory(&default_socket());
@@ -57,7 +57,7 @@ pub fn has_leases() -> bool {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;
 
-/// The attachment that a request is about.
+/// Returns the attachment that a request is about.
 fn attachment(request: &Request) -> lease::Attachment {
     lease::Attachment {
         network: request.network.clone(),
@@ -66,10 +66,10 @@ fn attachment(request: &Request) -> lease::Attachment {
     }
 }
 
-/// What the daemon needs to ask a server.
+/// Builds the data that the daemon needs to request a lease for the attachment.
 fn lease_request(request: &Request, conf: &Conf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
-    // The daemon has another working directory.
+    // Make the path absolute, because the daemon has another working directory.
     let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
 
     Ok(LeaseRequest {
@@ -80,14 +80,14 @@ fn lease_request(request: &Request, conf: &Conf) -> Result<LeaseRequest, Error> 
     })
 }
 
-/// The IPv4 addresses of the interface in prevResult.
+/// Returns the IPv4 addresses of the interface in prevResult.
 fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
     let mut ips = addresses_of(&request.prev_result()?.unwrap_or_default(), &request.ifname);
     ips.retain(|ip| ip.address.addr().is_ipv4());
     Ok(ips)
 }
 
-/// Fails if the address in the daemon's response is not among the `recorded` ones. That of 22bfaad names none.
+/// Fails if the leased address in the daemon's response is not among the addresses `recorded` in prevResult.
 fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
     let Some(address) = Node::root(response).ip("address")? else {
         // COMPAT(0.1.0): the daemon's response has no address.
@@ -104,8 +104,8 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
     ))
 }
 
-/// The address and the routes of an attachment, if the server has changed them since ADD. `socket` is the key
-/// `daemonSocketPath`.
+/// Returns an attachment's current address and routes, if the DHCP server has changed them since ADD. `socket` is the
+/// value of the key `daemonSocketPath`.
 #[must_use]
 pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
     let attachment = lease::Attachment { network: owner.network, container: owner.container, ifname: owner.ifname };
@@ -151,7 +151,8 @@ impl Plugin for Dhcp {
             return Ok(());
         }
         if daemon.connect().is_err() {
-            // The daemon does not start, for example on a full disk. The server lets the lease expire.
+            // The daemon cannot start, for example on a full disk. Delete only the file; the lease expires on the
+            // server.
             return store::remove(&socket, &attachment(request));
         }
         daemon.ask(&DaemonRequest::Del(attachment(request))).map(drop)
@@ -164,8 +165,8 @@ impl Plugin for Dhcp {
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
-    /// Makes the daemon ask for the address in prevResult, if it has no valid lease. For `cnm repair --watch`, it does
-    /// not wait for a server.
+    /// Makes the daemon request the address in prevResult, unless the attachment has a valid lease. A call from `cnm
+    /// repair --watch` does not wait for a DHCP server.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let socket = socket(request)?;
@@ -197,7 +198,8 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         Conf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
-        // It is started by the first ADD. If another program answers, ADD would fail.
+        // A missing daemon is fine, because the first ADD starts it. A running daemon is asked, because ADD would fail
+        // if it is not cnm's.
         if !daemon.may_have_leases() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use smoltcp::wire::{
     IpProtocol, Ipv4Packet, Ipv4Repr, UdpPacket, UdpRepr,
 };
 
-/// Options by their number, in ascending order.
+/// The values of DHCP options, by option number.
 pub(crate) type Options = BTreeMap<u8, Vec<u8>>;
 
 pub(crate) const SUBNET_MASK: u8 = 1;
@@ -36,9 +36,10 @@ pub(crate) const CLASSLESS_ROUTES: u8 = 121;
 const MAGIC_NUMBER: u32 = 0x6382_5363;
 /// Length of a message without options, with the magic number.
 const HEADER: usize = 240;
-/// Some servers and relays ignore shorter messages (RFC 1542, section 2.1).
+/// Messages are padded to this length, because some servers and relays ignore shorter ones (RFC 1542, section 2.1).
 const MIN_LENGTH: usize = 300;
-/// The fields `file` and `sname` in the order in which they continue the options, each with its bit in option 52.
+/// The header fields `file` and `sname`, which can carry further options, in parsing order. Each has its bit in option
+/// 52 (overload) and its byte range.
 const OVERLOADED_FIELDS: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 const IP_HEADER: usize = 20;
 const UDP_HEADER: usize = 8;
@@ -54,7 +55,7 @@ pub(crate) enum Kind {
     Release = 7,
 }
 
-/// A message of the client.
+/// A DHCP message from the client to a server.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientMessage<'a> {
     pub(crate) kind: Kind,
@@ -65,17 +66,17 @@ pub(crate) struct ClientMessage<'a> {
     pub(crate) mac: Mac,
     /// The client's address, if it has one. Otherwise the server broadcasts its answer.
     pub(crate) address: Option<Ipv4Addr>,
-    /// The server, if the message is for it alone.
+    /// The server's address for a unicast message. `None` for a broadcast.
     pub(crate) to: Option<Ipv4Addr>,
     pub(crate) options: &'a Options,
 }
 
 impl ClientMessage<'_> {
-    /// The IPv4 packet with the message.
+    /// Returns the IPv4 packet with the message.
     pub(crate) fn to_packet(&self) -> Vec<u8> {
         let source = self.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let destination = self.to.unwrap_or(Ipv4Addr::BROADCAST);
-        // One byte for the end, and three for the type.
+        // The 4 bytes are the end option (1 byte) and the message type option (3 bytes).
         let length = HEADER + 4 + self.options.values().map(|value| 2 + value.len()).sum::<usize>();
         let length = length.max(MIN_LENGTH);
         let ip = Ipv4Repr {
@@ -110,14 +111,15 @@ impl ClientMessage<'_> {
         let all = std::iter::once((MESSAGE_TYPE, &kind[..]))
             .chain(self.options.iter().map(|(kind, data)| (*kind, &data[..])));
         for (kind, data) in all {
-            // It fits: values are checked when the configuration is read, and the buffer has room for all.
+            // Cannot fail: the lengths are checked when the configuration is read, and the buffer has room for all
+            // options.
             let _ = options.emit(DhcpOption { kind, data });
         }
         let _ = options.end();
     }
 }
 
-/// A message of a server.
+/// A DHCP message from a server to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerMessage {
     pub(crate) kind: Kind,
@@ -129,10 +131,10 @@ pub(crate) struct ServerMessage {
 }
 
 impl ServerMessage {
-    /// Parses an IPv4 packet. `None` if it is not the answer to the message with this number.
+    /// Parses an IPv4 packet. Returns `None` unless it is a DHCP reply with the transaction id `id`.
     pub(crate) fn parse(packet: &[u8], id: u32) -> Option<Self> {
         let ip = Ipv4Packet::new_checked(packet).ok().filter(|ip| ip.next_header() == IpProtocol::Udp)?;
-        // Checksums are not compared: between containers of one host, the kernel does not compute them.
+        // Do not verify checksums: the kernel does not compute them for packets between containers on one host.
         let udp = UdpPacket::new_checked(ip.payload()).ok().filter(|udp| udp.dst_port() == DHCP_CLIENT_PORT)?;
         let message = DhcpPacket::new_checked(udp.payload()).ok()?;
         if message.transaction_id() != id
@@ -158,13 +160,13 @@ impl ServerMessage {
         Some(Self { kind, address: message.your_ip(), sender: ip.src_addr(), options })
     }
 
-    /// The server's address (option 54).
+    /// Returns the server's address (option 54).
     pub(crate) fn server(&self) -> Option<Ipv4Addr> {
         addresses(self.options.get(&SERVER)?).next()
     }
 }
 
-/// Adds the options in a field of a message, up to the end option or the first incomplete one.
+/// Parses the DHCP options in `field` into `options`. Stops at the end option, or at a truncated option.
 fn read_options(mut field: &[u8], options: &mut Options) {
     loop {
         field = match field {
@@ -180,7 +182,7 @@ fn read_options(mut field: &[u8], options: &mut Options) {
     }
 }
 
-/// The IPv4 addresses in the value of an option.
+/// Returns the IPv4 addresses in the value of an option.
 pub(crate) fn addresses(value: &[u8]) -> impl Iterator<Item = Ipv4Addr> + '_ {
     value.chunks_exact(4).map(|bytes| Ipv4Addr::new(bytes[0], bytes[1], bytes[2], bytes[3]))
 }

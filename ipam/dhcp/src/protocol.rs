@@ -13,21 +13,21 @@ use crate::hex_options;
 use crate::lease::Attachment;
 use crate::message::Options;
 
-/// What the plugin asks the daemon.
+/// A request from the plugin to the daemon.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "UPPERCASE")]
 pub(crate) enum DaemonRequest {
-    /// The response is a result of CNI 1.1.0.
+    /// Acquires a lease. The response is a result of CNI 1.1.0.
     Add(LeaseRequest),
-    /// The response has the key `address`.
+    /// Checks that the lease is valid. The response has the key `address`.
     Check(Attachment),
-    /// The response has the key `address`.
+    /// Requests a lost or ended lease again. The response has the key `address`.
     Repair(RepairRequest),
-    /// The response is `{}`.
+    /// Releases a lease. The response is `{}`.
     Del(Attachment),
-    /// The response is `{}`.
+    /// Releases the network's leases that are not in `valid`. The response is `{}`.
     Gc { network: String, valid: Vec<ValidAttachment> },
-    /// Checks the containers of `network`, if there is one. The response is `{}`.
+    /// Checks the leases of `network`. Without a network, only checks that the daemon responds. The response is `{}`.
     Status {
         #[serde(skip_serializing_if = "Option::is_none")]
         network: Option<String>,
@@ -37,7 +37,7 @@ pub(crate) enum DaemonRequest {
     Unknown,
 }
 
-/// The interface for which the daemon asks a server, and what it sends.
+/// The interface that needs a lease, and the DHCP options to send for it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRequest {
     #[serde(flatten)]
@@ -46,12 +46,14 @@ pub(crate) struct LeaseRequest {
     pub(crate) netns: String,
     #[serde(with = "hex_options")]
     pub(crate) options: Options,
-    /// The metric of the routes. 22bfaad does not send it.
+    /// The metric of the routes.
+    ///
+    /// COMPAT(0.1.0): that release's plugin does not send this key.
     #[serde(default)]
     pub(crate) priority: u32,
 }
 
-/// Asks for the address and the gateway in the result of ADD.
+/// A request to restore the lease for the address and the gateway that ADD has returned.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RepairRequest {
     #[serde(flatten)]
@@ -59,7 +61,7 @@ pub(crate) struct RepairRequest {
     pub(crate) address: Ipv4Net,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gateway: Option<IpAddr>,
-    /// Whether the response waits for a server.
+    /// Whether the daemon waits for a DHCP server before it responds.
     pub(crate) wait: bool,
 }
 
@@ -71,13 +73,13 @@ pub(crate) struct ValidAttachment {
 }
 
 impl DaemonRequest {
-    /// Parses a line.
+    /// Parses a request from one line of JSON.
     pub(crate) fn parse(line: &str) -> Result<Self, Error> {
         serde_json::from_str(line).map_err(|error| Error::new(Code::Decoding, format!("invalid request: {error}")))
     }
 }
 
-/// The error for a line that is [`DaemonRequest::Unknown`]. Plugins recognise it by its first and its last word.
+/// Returns the error for a [`DaemonRequest::Unknown`]. Keep the text: plugins match its first and its last word.
 pub(crate) fn unknown_command(line: &str) -> Error {
     let json = Json::parse(line.as_bytes()).unwrap_or(Json::Null);
     Error::internal(format!("unknown command {}", Node::root(&json).required_text("command").unwrap_or_default()))

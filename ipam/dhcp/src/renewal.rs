@@ -1,8 +1,8 @@
-//! What happens to one lease over time (RFC 2131, section 4.4.5).
+//! The state machine of one lease (RFC 2131, section 4.4.5).
 //!
-//! The daemon renews it at its server from T1 on, and at any server from T2 on. After a DHCPNAK, or at its end, the
-//! interface loses the address, and the daemon asks for it again by DHCPDISCOVER until a server answers. Then the
-//! interface and the container's names get what the server has assigned.
+//! From T1 on, the daemon asks the lease's server for a renewal, and from T2 on any server. After a DHCPNAK or the
+//! expiry, the daemon removes the address from the interface, and sends DHCPDISCOVER until a server replies. Then it
+//! applies the new lease to the interface and to the container's DNS names.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -27,12 +27,13 @@ const MIN_RENEWAL_PAUSE: i64 = 60;
 #[derive(Debug, Clone)]
 pub(crate) struct Renewal {
     pub(crate) lease: Lease,
-    /// The open network namespace keeps the interface until the address is given back, even if the container has ended.
+    /// The open network namespace. It keeps the interface alive, so that DHCPRELEASE can be sent after the container
+    /// has ended.
     netns: Option<Arc<File>>,
-    /// When a server is asked next.
+    /// When to contact a DHCP server next, in seconds since the boot.
     ask_at: i64,
     asking: Backoff,
-    /// When the interface, the names and the file are brought up to date. `None` if they are.
+    /// When to update the interface, the DNS names and the lease file. `None` if they are up to date.
     apply_at: Option<i64>,
     applying: Backoff,
 }
@@ -52,12 +53,12 @@ impl Renewal {
         }
     }
 
-    /// When [`Renewal::advance`] has something to do.
+    /// Returns when [`Renewal::advance`] must be called next, in seconds since the boot.
     pub(crate) fn due(&self) -> i64 {
         self.apply_at.map_or(self.ask_at, |apply_at| apply_at.min(self.ask_at))
     }
 
-    /// Lets the next [`Renewal::advance`] try again what has failed, without the pause.
+    /// Skips the back-off, so that the next [`Renewal::advance`] retries a failed step at once.
     pub(crate) fn skip_pause(&mut self) {
         if self.apply_at.is_some() {
             self.apply_at = Some(now());
@@ -67,7 +68,7 @@ impl Renewal {
         }
     }
 
-    /// Why the container cannot use the address, if that is so.
+    /// Returns why the container cannot use its address, or `None` if the lease is valid and applied.
     pub(crate) fn problem(&self) -> Option<String> {
         let address = self.lease.binding.address;
         let (problem, backoff) = match self.lease.state {
@@ -82,7 +83,8 @@ impl Renewal {
         Some(format!("{}: {problem}{reason}", self.subject()))
     }
 
-    /// Does what is due. It waits for a server, unless it is `cancelled`.
+    /// Runs the steps that are due: contacts a server, and applies the lease. Setting `cancelled` aborts the wait for
+    /// the server.
     pub(crate) fn advance(&mut self, settings: &Settings, cancelled: &AtomicBool) {
         let max_pause = settings.limits.pause.as_secs().cast_signed();
         if self.ask_at <= now() {
@@ -111,7 +113,7 @@ impl Renewal {
         }
     }
 
-    /// Gives the address back.
+    /// Sends a DHCPRELEASE, unless no server has confirmed the lease.
     pub(crate) fn release(&mut self, settings: &Settings) -> Result<(), Error> {
         if self.lease.state == State::Unconfirmed {
             return Ok(());
@@ -163,7 +165,7 @@ impl Renewal {
         self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, limits))?, settings)
     }
 
-    /// Ends the lease. The next step is DHCPDISCOVER, when the interface has lost the address.
+    /// Marks the lease as ended. DHCPDISCOVER follows a second later, after the address was removed from the interface.
     fn end(&mut self, how: &str) {
         log::warn(format!("{}: the lease of {} {how}; asking again", self.subject(), self.lease.binding.address));
         self.lease.state = State::Ended;
@@ -171,11 +173,12 @@ impl Renewal {
         self.ask_at = now() + 1;
     }
 
+    /// Updates the lease from a DHCPACK, and schedules the next renewal.
     fn accept(&mut self, ack: Ack, settings: &Settings) -> Result<(), Error> {
         let Ack { mut binding, server, since } = ack;
         let old = self.lease.binding.clone();
         if !binding.has_subnet() {
-            // Some servers leave out in a renewal what has not changed.
+            // Keep the old options: some servers omit unchanged options in a renewal.
             binding.options = old.options.clone().into_iter().chain(binding.options).collect();
         }
 
@@ -205,7 +208,8 @@ impl Renewal {
         Ok(())
     }
 
-    /// Brings the file, the interface and the names up to date. A full disk does not keep the interface from changing.
+    /// Updates the lease file, the interface and the DNS names. The interface is changed even if the file cannot be
+    /// saved.
     fn apply(&mut self, settings: &Settings) -> Result<(), Error> {
         let is_ended = self.lease.state == State::Ended;
         if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
@@ -217,7 +221,7 @@ impl Renewal {
         if is_ended && lease.former.is_none() {
             lease.former = Some(interface.read(&lease.binding)?);
         }
-        // Saved before the kernel deletes the routes, for a daemon that takes over.
+        // Save the routes before the kernel deletes them with the address, so that a restarted daemon can restore them.
         let saved = store::save(&settings.socket, lease);
         let Some(former) = &lease.former else { return saved };
         if is_ended {
@@ -247,7 +251,7 @@ impl Renewal {
         Ok(interface)
     }
 
-    /// The attachment, for messages.
+    /// Describes the attachment for messages: `IFNAME of CONTAINER in NETWORK`.
     fn subject(&self) -> String {
         let Attachment { network, container, ifname } = &self.lease.attachment;
         format!("{ifname} of {container} in {network}")

@@ -4,10 +4,10 @@ use model::{DefaultRoute, Route};
 
 use crate::binding::Binding;
 
-/// `RT_TABLE_MAIN`
+/// The id of the main routing table (`RT_TABLE_MAIN`).
 pub(crate) const TABLE_MAIN: u32 = 254;
 
-/// A change from one binding to another.
+/// An interface's change from one DHCP binding to another, with the data to compute its new routes.
 pub(crate) struct Transition<'a> {
     pub(crate) from: &'a Binding,
     pub(crate) to: &'a Binding,
@@ -15,33 +15,33 @@ pub(crate) struct Transition<'a> {
     pub(crate) routes: &'a [Route],
     /// The index of the interface.
     pub(crate) link: u32,
-    /// The configured metric.
+    /// The route metric from the key `priority`.
     pub(crate) priority: u32,
     /// The IPv4 default routes of the container's other interfaces.
     pub(crate) rivals: &'a [DefaultRoute],
 }
 
-/// Whether a route of the kernel is among those of a binding.
+/// Whether a route in the kernel comes from a binding's DHCP options.
 pub(crate) fn is_of(route: &Route, binding: &Binding) -> bool {
-    // Only the kernel's route to the subnet has a source.
+    // A subnet route with a source address was created by the kernel, not from the lease.
     !(is_subnet_route(route, binding) && route.source.is_some())
         && binding.routes().iter().any(|other| (other.dst, other.gw) == (route.dst, route.gateway))
 }
 
-/// Whether it is the route to the subnet of a binding.
+/// Whether `route` is the on-link route to a binding's subnet.
 pub(crate) fn is_subnet_route(route: &Route, binding: &Binding) -> bool {
     route.dst == binding.net().trunc() && route.gateway.is_none()
 }
 
-/// Whether both are the same entry of a routing table.
+/// Whether two routes have the same destination, gateway, table and metric.
 pub(crate) fn is_same(first: &Route, second: &Route) -> bool {
     let key = |route: &Route| (route.dst, route.gateway, route.table, route.priority);
     key(first) == key(second)
 }
 
 impl Transition<'_> {
-    /// The routes of the new binding. They are in the tables of the old ones, which `sbr` and `vrf` have chosen, and
-    /// keep their metrics, which order the container's networks.
+    /// Returns the routes of the new binding. They keep the old routes' tables, which `sbr` or `vrf` may have chosen.
+    /// They also keep the old metrics, which rank the container's networks.
     pub(crate) fn routes_of_lease(&self) -> Vec<Route> {
         let old: Vec<&Route> = self.routes.iter().filter(|route| is_of(route, self.from)).collect();
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
@@ -66,8 +66,8 @@ impl Transition<'_> {
         routes
     }
 
-    /// The metric of a default route, with which it takes no traffic from another network. Of routes with the same
-    /// metric, the kernel uses the newest.
+    /// Returns a metric with which the default route takes no traffic from the container's other networks. Among routes
+    /// with equal metrics, the kernel uses the newest. `previous` is the default route that is replaced.
     fn default_metric(&self, previous: Option<&Route>) -> u32 {
         let is_new = previous.is_none();
         let metric = previous.map_or(self.priority, |route| route.priority);
@@ -79,7 +79,8 @@ impl Transition<'_> {
         (metric..=u32::MAX).find(|metric| !is_taken(*metric)).unwrap_or(metric)
     }
 
-    /// The routes that the kernel, other plugins or the container had added, with the new subnet, gateway and address.
+    /// Returns the routes that are not from the lease, adapted to the new subnet, gateway and address. The kernel,
+    /// other plugins or the container have added them.
     pub(crate) fn other_routes(&self) -> Vec<Route> {
         let mut routes: Vec<Route> = self.routes.iter().filter(|route| !is_of(route, self.from)).cloned().collect();
         for route in &mut routes {

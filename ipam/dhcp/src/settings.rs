@@ -10,14 +10,14 @@ use nix::libc::{ESRCH, O_NONBLOCK};
 use crate::client::Limits;
 use crate::lease::Lease;
 
-/// How the daemon works.
+/// The daemon's settings, from its command line and environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) socket: PathBuf,
-    /// Directory in which the host's files are, if the daemon runs in a container.
+    /// Where the host's root file system is mounted, if the daemon runs in a container.
     pub(crate) host_prefix: String,
     pub(crate) limits: Limits,
-    /// A plugin has started it. It ends when there is no lease left.
+    /// Whether a plugin has started the daemon. Such a daemon exits when no lease is left.
     pub(crate) started_by_plugin: bool,
 }
 
@@ -35,7 +35,7 @@ impl Settings {
         if inode == lease.inode { Ok(file) } else { Err(io::Error::other("the container has ended")) }
     }
 
-    /// Whether the network namespace of a lease is deleted. An error that can pass is no proof of that.
+    /// Whether a lease's network namespace is deleted. Returns `false` after an error that may be temporary.
     pub(crate) fn has_container_ended(&self, lease: &Lease) -> bool {
         match fs::metadata(format!("{}{}", self.host_prefix, lease.netns)) {
             Ok(file) => file.ino() != lease.inode,

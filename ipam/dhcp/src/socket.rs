@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use system::lock::lock_file;
 use system::socket::{self, Replace};
 
-/// The log of a daemon that a plugin has started, if systemd does not have it.
+/// Returns the log file of a daemon that a plugin has started. A systemd service logs to the journal instead.
 pub(crate) fn log_file(socket: &Path) -> PathBuf {
     beside(socket, ".log")
 }
 
-/// The directory with the files of the leases.
+/// Returns the directory with the lease files.
 pub(crate) fn leases_directory(socket: &Path) -> PathBuf {
     beside(socket, ".leases")
 }
@@ -24,14 +24,14 @@ fn beside(socket: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Locks the creation and the removal of the socket.
+/// Takes the lock that serializes creating and removing the daemon's socket.
 pub(crate) fn lock(socket: &Path) -> io::Result<File> {
     let file = File::options().write(true).create(true).truncate(false).open(beside(socket, ".lock"))?;
     lock_file(&file)?;
     Ok(file)
 }
 
-/// Creates the socket and its directory. A socket that an ended process has left is replaced.
+/// Creates the daemon's socket and its directory. Replaces a stale socket.
 pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;

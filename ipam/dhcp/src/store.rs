@@ -1,4 +1,4 @@
-//! The files of the leases, beside the socket. With them, a new daemon continues the work of one that has ended.
+//! Saves leases in files beside the socket, so that a restarted daemon keeps renewing them.
 
 use std::fmt::Display;
 use std::fs;
@@ -12,10 +12,10 @@ use system::log;
 use crate::lease::{Attachment, Lease};
 use crate::socket::leases_directory;
 
-/// The extension of a file until it is complete.
+/// The extension of a lease file while it is being written.
 const TEMPORARY: &str = "new";
 
-/// The path of an attachment's file.
+/// Returns the path of an attachment's lease file.
 pub(crate) fn path(socket: &Path, attachment: &Attachment) -> PathBuf {
     leases_directory(socket).join(attachment.file_name())
 }
@@ -24,7 +24,7 @@ fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
     Error::io(&format!("{verb} the lease in"), path, error)
 }
 
-/// Reads a file. `None` if it does not exist.
+/// Reads a lease file. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
     match fs::read(path) {
         Ok(text) => Lease::parse(&text).map(Some).map_err(|error| file_error("read", path, error)),
@@ -33,7 +33,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
     }
 }
 
-/// Reads all leases. A damaged file is logged and stays, so that CHECK can name it; REPAIR replaces it.
+/// Reads all lease files. A damaged file is logged and kept, so that CHECK can report it; REPAIR replaces it.
 pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
     let directory = leases_directory(socket);
     let names = file::file_names(&directory).unwrap_or_else(|error| {
@@ -64,7 +64,7 @@ pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
         .map_err(|error| file_error("save", &path, error))
 }
 
-/// Deletes the file of an attachment, if it has one.
+/// Deletes an attachment's lease file, if it exists.
 pub(crate) fn remove(socket: &Path, attachment: &Attachment) -> Result<(), Error> {
     let path = path(socket, attachment);
     file::remove(&path).map_err(|error| file_error("delete", &path, error))
