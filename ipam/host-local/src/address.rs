@@ -1,31 +1,31 @@
-//! IPv4 and IPv6 addresses as numbers, so that ranges need the code for one family only.
+//! IPv4 and IPv6 addresses as 128-bit numbers, so that the same range code handles both families.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The number of 0.0.0.0.
+/// The numeric value of 0.0.0.0, the first IPv4-mapped address.
 const MAPPED: u128 = 0xffff << 32;
 
-/// The number of 255.255.255.255.
+/// The numeric value of 255.255.255.255, the last IPv4-mapped address.
 const LAST_MAPPED: u128 = MAPPED | u32::MAX as u128;
 
-/// An address as a number. That of an IPv4 address is its IPv4-mapped IPv6 address (`::ffff:10.1.2.3`), as in Go's
+/// An IP address as a number. An IPv4 address is stored in its IPv4-mapped form (`::ffff:10.1.2.3`), as in Go's
 /// `net.IP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Address(pub(crate) u128);
 
 impl Address {
-    /// Whether it is an IPv4 address.
+    /// Whether this is an IPv4 address.
     pub(crate) fn is_v4(self) -> bool {
         self.0 >> 32 == MAPPED >> 32
     }
 
-    /// Whether there is an IPv4 address from `start` up to and including `end`.
+    /// Whether the range `start..=end` contains an IPv4 address.
     pub(crate) fn any_v4(start: Self, end: Self) -> bool {
         start.0 <= LAST_MAPPED && end.0 >= MAPPED
     }
 
-    /// The address whose reservation has this file name. `None` for other files.
+    /// Parses the name of a reservation's file. Returns `None` unless the name is an address in canonical form.
     pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         let address = Self::from(name.parse::<IpAddr>().ok()?);
         (address.to_string() == name).then_some(address)

@@ -13,10 +13,11 @@ use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
 use crate::store::FindHolder;
 
-/// How often a free address is searched for. After each failure, all files have been read again.
+/// The maximum number of searches for a free address. The index is rebuilt from the files between two searches.
 const ATTEMPTS: usize = 4;
 
-/// How many addresses of the host a search skips. With a route like `local 10.0.0.0/8 dev lo`, the host has millions.
+/// A search gives up after skipping this many addresses that belong to the host. With a route like `local 10.0.0.0/8
+/// dev lo`, the host has millions.
 const MAX_SKIPPED: usize = 1000;
 
 /// Where the next search for a free address begins after ADD has reserved a requested (static) address.
@@ -31,13 +32,14 @@ pub(crate) enum NextSearch {
 /// An address that ADD reserves.
 #[derive(PartialEq)]
 struct Allocation {
-    /// The number of its range set.
+    /// The index of the range set from which the address comes.
     index: usize,
-    /// The requested address, with its range. Without one, any free address is reserved.
+    /// The requested (static) address and its range. `None` means the next free address.
     requested: Option<(Range, Address)>,
 }
 
-/// Reserves the requested addresses, and one from each other range set. If that fails for one, the others are released.
+/// Reserves the requested addresses, and a free address from each remaining range set. If any reservation fails,
+/// releases the addresses that this call has reserved.
 pub(crate) fn allocate<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
@@ -73,8 +75,8 @@ pub(crate) fn allocate<F: FileSystem>(
     Ok(reserved)
 }
 
-/// Finds the range set of each requested address, and adds the sets from which none is requested. The result has the
-/// order of the sets. It is an error if an address is in no set.
+/// Plans one allocation for each requested address, and one for each range set without a request, in the order of the
+/// sets. Fails if a requested address is in no set.
 fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {
@@ -95,7 +97,7 @@ fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allo
     Ok(allocations)
 }
 
-/// Fails if the owner already has an address in a set, unless a particular one is requested from that set.
+/// Fails if the owner already has an address in a range set, unless it requests a specific address from that set.
 fn refuse_second_address<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
@@ -117,7 +119,7 @@ fn refuse_second_address<F: FileSystem>(
     }
 }
 
-/// Reserves a requested address of the subnet of `range`.
+/// Reserves a requested address, which is in the subnet of `range`.
 fn reserve_requested<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     set: &RangeSet,
@@ -139,7 +141,7 @@ fn reserve_requested<F: FileSystem>(
     Ok((range, address))
 }
 
-/// Reserves the next free address after the one that was reserved last in the set.
+/// Reserves the next free address after the range set's last reserved address.
 fn reserve_next<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     index: usize,
@@ -162,8 +164,8 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// The next free address of a set after `last`, except gateways and those that `find_holder` knows. `next_free` returns
-/// the first address without a reservation between two, which are included.
+/// Returns a range set's next free address after `last`. Skips gateways, and addresses that `find_holder` reports as
+/// used. The callback `next_free(from, to)` returns the first unreserved address in `from..=to`.
 pub(crate) fn next_free(
     set: &RangeSet,
     last: Option<Address>,
@@ -189,7 +191,7 @@ pub(crate) fn next_free(
     Ok(None)
 }
 
-/// The entry of the result: the address with the prefix length of its subnet, and the gateway.
+/// Builds an entry for `ips` in the CNI result: the address with its subnet's prefix length, and the gateway.
 fn to_ip(range: &Range, address: Address) -> Ip {
     let ip = IpAddr::from(address);
     // Cannot fail: address and subnet are of the same family.

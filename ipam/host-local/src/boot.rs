@@ -1,4 +1,4 @@
-//! When this host was booted. Reservations from before cannot belong to a running container.
+//! Determines when this host was booted. Older reservations cannot belong to a running container.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -9,31 +9,32 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 
-/// How many nanoseconds timestamps may be wrong: some file systems round to two seconds, and NTP corrects the clock. A
-/// reboot takes longer.
+/// The tolerated error of file timestamps, in nanoseconds: some file systems round to two seconds, and NTP adjusts the
+/// clock. A reboot takes longer than this tolerance.
 const TIMESTAMP_TOLERANCE: i64 = 10_000_000_000;
 
-/// How many nanoseconds two calculations of the same boot's time may differ, because NTP corrects the clock.
+/// How many nanoseconds two calculations of the same boot time may differ, because NTP adjusts the clock.
 const BOOT_TIME_TOLERANCE: u64 = 1_000_000_000;
 
 /// The last boot of this host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Boot {
-    /// Nanoseconds since 1970.
+    /// The boot time, in nanoseconds since 1970.
     pub(crate) time: i64,
     /// The kernel's random id of this boot. 0 if it is unknown.
     pub(crate) id: u128,
-    /// Directories that may be a tmpfs which was mounted at boot. The first one that is a tmpfs counts.
+    /// Candidates for a tmpfs that was mounted at boot. [`Self::oldest_file_time`] uses the first that is a tmpfs.
     directories: &'static [&'static str],
 }
 
 impl Boot {
     /// Calculates when this host was booted.
     pub(crate) fn of_this_host() -> Self {
-        // In this order: if the process is paused in between, the boot seems to be earlier, which is safe.
+        // Read the wall clock first. A pause between the two reads then gives an earlier boot time, which releases no
+        // live reservation.
         let now = wall_clock();
         let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
-        // In a container, /run may be on the disk, but not /dev.
+        // In a container, /run may be on a disk, but /dev is still a tmpfs.
         Self { time, id: read_id().unwrap_or_default(), directories: &["/run", "/dev"] }
     }
 
@@ -43,27 +44,29 @@ impl Boot {
         Self { time, id: 1, directories: &[] }
     }
 
-    /// Whether a boot time that was calculated earlier is that of this boot.
+    /// Whether a saved boot time matches this boot, within the tolerance.
     pub(crate) fn is_at(&self, time: i64) -> bool {
         self.time.abs_diff(time) <= BOOT_TIME_TOLERANCE
     }
 
-    /// Whether the host was booted again since a process saw the boot `id` and `time` at the time of day `seen`.
+    /// Whether the host has rebooted since a process saved the boot id `id` and the boot time `time`, at the wall-clock
+    /// time `seen`.
     ///
-    /// Another id is not enough: LXC shows its processes an id of its own, but not those of the containers in it. They
-    /// calculate the same time of the boot, and their clock does not go back.
+    /// A different boot id is no proof: LXC fakes the id for its own processes, but not for nested containers. So the
+    /// boot time must differ, too, or the clock must have gone back.
     pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
         has_other_id && (!self.is_at(time) || wall_clock() < seen)
     }
 
-    /// Files that were last modified before this time, in nanoseconds since 1970, were written before the boot.
+    /// Returns the time, in nanoseconds since 1970, before which a file's modification time proves that it predates the
+    /// boot.
     ///
-    /// If a host boots with a wrong clock and NTP corrects it later, or if a virtual machine was paused, the calculated
-    /// time of the boot is later than the timestamps of files written in between. The same clock was used for the files
-    /// in /run, which is a tmpfs and so empty at boot: no file of this boot is older than the oldest of them.
+    /// The calculated boot time is too late if NTP has moved the clock forward, or if a virtual machine was paused. So
+    /// the oldest file in /run also limits the result. /run is a tmpfs and empty at boot, so no file of this boot is
+    /// older.
     ///
-    /// It reads a directory, so use it only if all reservations are read, too.
+    /// This lists a directory, so call it only on the slow path that reads all reservations.
     pub(crate) fn oldest_file_time(&self) -> i64 {
         let oldest = self.directories.iter().find_map(|path| oldest_change(Path::new(path)));
         oldest.map_or(self.time, |time| time.min(self.time)).saturating_sub(TIMESTAMP_TOLERANCE)
@@ -77,25 +80,25 @@ fn read_id() -> Option<u128> {
     u128::from_str_radix(&str::from_utf8(&text).ok()?.replace('-', ""), 16).ok()
 }
 
-/// The oldest change time of the files in a tmpfs. `None` on other file systems, whose files may be from before the
-/// boot.
+/// Returns the oldest ctime of the files in `directory`. Returns `None` unless it is a tmpfs, because files on other
+/// file systems may predate the boot.
 fn oldest_change(directory: &Path) -> Option<i64> {
     if statfs(directory).ok()?.filesystem_type() != TMPFS_MAGIC {
         return None;
     }
     let device = fs::metadata(directory).ok()?.dev();
     let files = fs::read_dir(directory).ok()?.take(4096).filter_map(|entry| entry.ok()?.metadata().ok());
-    // Other file systems may be mounted in it.
+    // Skip the mount points of other file systems.
     files.filter(|file| file.dev() == device).map(|file| nanoseconds(file.ctime(), file.ctime_nsec())).min()
 }
 
-/// The time of day, in nanoseconds since 1970.
+/// Returns the wall-clock time, in nanoseconds since 1970.
 pub(crate) fn wall_clock() -> i64 {
     read(ClockId::CLOCK_REALTIME)
 }
 
 fn read(clock: ClockId) -> i64 {
-    // Every supported kernel has both clocks.
+    // Cannot fail: every supported kernel has `CLOCK_REALTIME` and `CLOCK_BOOTTIME`.
     clock_gettime(clock).map_or(0, |time| time.num_nanoseconds())
 }
 

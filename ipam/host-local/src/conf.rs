@@ -1,4 +1,4 @@
-//! Reads and checks the configuration.
+//! Parses and validates the configuration of the plugin `host-local`.
 
 use std::path::PathBuf;
 
@@ -14,25 +14,25 @@ use crate::store::{FindHolder, Paths};
 /// The default of `dataDir`, as in the reference plugin.
 pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";
 
-/// The configuration, as ADD, CHECK and STATUS need it.
+/// The settings that ADD, CHECK and STATUS need.
 #[derive(Debug, Clone)]
 pub(crate) struct Conf {
-    /// Each attachment gets one address from each set.
+    /// The range sets. Each attachment gets one address from each set.
     pub(crate) sets: Vec<RangeSet>,
-    /// Copied to the result.
+    /// The routes, which are copied to the result.
     pub(crate) routes: Vec<Route>,
     /// A file like /etc/resolv.conf. Its name servers are copied to the result.
     pub(crate) resolv_conf: Option<PathBuf>,
-    /// The addresses that the runtime or the user requests. Each is listed once.
+    /// The static addresses that the runtime or the user requests, without duplicates.
     pub(crate) requested: Vec<Address>,
     pub(crate) next_search: NextSearch,
-    /// Finds out who has an address of the subnets besides the containers.
+    /// Detects addresses that are in use without a reservation, for example by the host or its router.
     pub(crate) find_holder: FindHolder,
 }
 
 impl Conf {
-    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`. If there are several errors, it reports the same one
-    /// as the reference plugin.
+    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`. Checks them in the reference plugin's order, so that
+    /// both report the same error first.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = ipam_of(request)?;
         let runtime = request.runtime_config()?;
@@ -51,7 +51,7 @@ impl Conf {
             sets.push((ipam.path().to_owned(), vec![read_range(&ipam, subnet)?]));
         }
         read_sets(&ipam.list("ranges")?, &mut sets)?;
-        // Runtimes pass no capabilities to STATUS.
+        // STATUS gets no `runtimeConfig`. So missing ranges are fine if the runtime passes `ipRanges` to ADD.
         let has_ranges_later = request.command == Command::Status
             && request.conf().object("capabilities")?.map_or(Ok(false), |declared| declared.flag("ipRanges"))?;
         let mut sets =
@@ -99,11 +99,11 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     })
 }
 
-/// Returns where the network's files are. DEL and GC read nothing else of the configuration, so they also work if its
-/// ranges are invalid. The reference plugin fails then.
+/// Returns the paths of the network's files. DEL and GC read nothing else from the configuration, so they work even
+/// with invalid ranges, unlike the reference plugin.
 pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
     let data_dir = ipam_of(request)?.text("dataDir")?.unwrap_or(DATA_DIR);
-    // `cni` checks the name, too, but not if `HostLocal` is called directly.
+    // The crate `cni` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
     Paths::new(data_dir.as_ref(), &request.network)
         .ok_or_else(|| Error::config("invalid characters found in network name").with_details(&request.network))
 }
@@ -112,7 +112,7 @@ fn ipam_of(request: &Request) -> Result<Node<'_>, Error> {
     request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))
 }
 
-/// Appends the range sets of a list, each with its path in the configuration, which errors name.
+/// Parses a list of range sets, and appends each to `sets` with its JSON path for error messages.
 fn read_sets(list: &[Node<'_>], sets: &mut Vec<(String, Vec<RangeConf>)>) -> Result<(), Error> {
     for set in list {
         let ranges = set.as_list()?;

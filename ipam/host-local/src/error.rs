@@ -1,6 +1,6 @@
-//! The errors of host-local and their numbers (`code` in the CNI result).
+//! host-local's errors, and their CNI error codes.
 //!
-//! The texts are those of the reference plugin, because runtimes search for them.
+//! The messages match the reference plugin's messages, because runtimes search for them.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -9,11 +9,11 @@ use cni::Code;
 
 /// The container already has an address from the range set.
 pub const DUPLICATE: Code = Code::Other(100);
-/// A requested address is outside of the subnet, or no container can have it.
+/// A requested address is outside of the subnet, or is the gateway, network or broadcast address.
 pub const OUT_OF_RANGE: Code = Code::Other(101);
 /// A requested address is taken.
 pub const OCCUPIED: Code = Code::Other(102);
-/// There is a file where a directory should be, or the other way round.
+/// A path has the wrong file type, for example a file where a directory should be.
 pub const BROKEN_STORE: Code = Code::Other(103);
 /// CHECK does not find the reservation that ADD made.
 pub const DRIFT: Code = Code::Other(104);
@@ -31,7 +31,7 @@ pub(crate) enum Error {
     Refused { address: String, reason: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
     Taken { address: String, set: String, holder: String },
-    /// The kernel does not say whether the host has an address.
+    /// Asking the kernel whether the host uses an address has failed.
     #[error("{0}")]
     Kernel(#[from] cni::Error),
     #[error("{action} {path}: {source}")]
@@ -43,7 +43,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// The error of a system call. `action` is the verb for the message, for example `read`.
+    /// Creates the error for a failed system call on `path`. `action` is the verb for the message, for example `read`.
     pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         match source.kind() {
             ErrorKind::NotADirectory => Self::broken(path, "a part of the path is not a directory"),
@@ -52,12 +52,12 @@ impl Error {
         }
     }
 
-    /// A path cannot be used.
+    /// Creates the error for a path that is unusable because of `reason`.
     pub(crate) fn broken(path: &Path, reason: &'static str) -> Self {
         Self::Broken { path: path.display().to_string(), reason }
     }
 
-    /// The number of the error in the CNI result.
+    /// Returns the CNI error code.
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Duplicate { .. } => DUPLICATE,
@@ -73,7 +73,7 @@ impl Error {
     }
 }
 
-/// Joins the texts of errors.
+/// Joins the messages of several errors with semicolons.
 pub(crate) fn join(errors: &[Error]) -> String {
     let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
     texts.join("; ")

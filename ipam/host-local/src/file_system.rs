@@ -11,8 +11,8 @@ use nix::sys::time::{TimeSpec, TimeValLike};
 
 use crate::boot::nanoseconds;
 
-/// How many bytes of a reservation's file are read. Container ids are shorter, because the kernel limits environment
-/// variables.
+/// The maximum number of bytes that are read from a reservation's file. Any container id fits, because the kernel
+/// limits the size of environment variables.
 const MAX_CONTENT: u64 = 256 * 1024;
 
 /// The result of stat(2) for a file or directory.
@@ -22,7 +22,7 @@ pub(crate) struct Stat {
     pub(crate) inode: u64,
     /// The modification time, in nanoseconds since 1970.
     pub(crate) modified: i64,
-    /// The number of names. It is 0 if the file was deleted while it was open.
+    /// The number of hard links. It is 0 if the file was deleted while it was open.
     pub(crate) links: u64,
 }
 
@@ -33,11 +33,12 @@ impl From<fs::Metadata> for Stat {
     }
 }
 
-/// System calls on files. Without an implementation of its own, a method makes the real call.
+/// The system calls on files. The default methods make the real calls; tests override them to inject faults.
 pub(crate) trait FileSystem {
     /// Opens the network's lock file, and creates it if it is missing.
     fn open_lock(&self, path: &Path) -> io::Result<File> {
-        // The reference plugin's flags and mode. `OpenOptions::create` refuses them: it wants write access.
+        // Use the reference plugin's flags and mode. `O_CREAT` is a custom flag, because `OpenOptions::create` requires
+        // write access.
         OpenOptions::new().read(true).mode(0o750).custom_flags(OFlag::O_CREAT.bits()).open(path)
     }
 
@@ -73,7 +74,7 @@ pub(crate) trait FileSystem {
         OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
     }
 
-    /// Opens a file to change parts of it.
+    /// Opens an existing file for reading and writing, without truncating it.
     fn open_to_update(&self, path: &Path) -> io::Result<File> {
         OpenOptions::new().read(true).write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
     }
@@ -83,7 +84,7 @@ pub(crate) trait FileSystem {
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
     }
 
-    /// Reads a file from its beginning. A small one takes a single read(2).
+    /// Reads a newly opened file. A file below 1 KiB takes a single read(2).
     fn read(&self, file: &File) -> io::Result<Vec<u8>> {
         let mut buffer = [0; 1024];
         let mut file = file;
@@ -101,7 +102,7 @@ pub(crate) trait FileSystem {
         file.write_all(content)
     }
 
-    /// Fills the buffer from an offset on. It is an error if the file ends before.
+    /// Fills `buffer` with the bytes at `offset`. Fails if the file is too short.
     fn read_at(&self, file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         file.read_exact_at(buffer, offset)
     }
@@ -111,7 +112,7 @@ pub(crate) trait FileSystem {
         file.write_all_at(content, offset)
     }
 
-    /// Renames a file, and replaces the one that has the new name.
+    /// Renames a file, and replaces an existing file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
     }

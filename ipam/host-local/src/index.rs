@@ -1,14 +1,15 @@
 //! The index of a network's directory: which addresses are reserved, and which of them belong to a container.
 //!
-//! The directory has one file for each reservation. The index makes it unnecessary to read them all. It is a file
-//! beside the directory, and only a cache.
+//! The directory has one file per reservation. The index is a cache file beside the directory, which saves reading all
+//! these files.
 //!
-//! It is used only if it describes the directory as it is now. After each change we set the directory's modification
-//! time to a value of our own, and write the same value into the index. If another program adds or removes a file (the
-//! reference plugin, an administrator, a restored backup), or if we are killed before the index is written, the two
-//! values differ. Then all files are read again. Two changes are not noticed at once: a file that is overwritten, and a
-//! change without the lock while we hold it. So a reservation's file is read before its address is reserved or
-//! released.
+//! The index is used only while it matches the directory. After each change, the plugin sets the directory's
+//! modification time, and writes the same value into the index. The values differ if another program adds or removes a
+//! file (the reference plugin, an administrator, a restored backup), or if the plugin is killed before it writes the
+//! index. The next call then rebuilds the index from the files.
+//!
+//! Two changes escape this check: overwriting a file, and changing the directory while the plugin holds the lock. So a
+//! reservation's file is always read before its address is reserved or released.
 //!
 //! The index is a hash table with two kinds of entries: an address of a container, and a bitmap of 128 consecutive
 //! addresses. Only the needed pages are read, because a new process pays for all memory that it touches: with 65,000
@@ -26,16 +27,16 @@ use crate::boot::{Boot, wall_clock};
 use crate::file_system::{FileSystem, Stat};
 use crate::owner::Reservation;
 
-/// Changes with each change of the format.
+/// The magic number of the index file. Change it whenever the format changes.
 const VERSION: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 
-/// The size of a page in the file. It has 127 entries and a checksum.
+/// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
 
-/// A key and a value. With the value 0, the entry is unused.
+/// An entry of the hash table: `[key, value]`. The value 0 marks an unused entry.
 type Entry = [u128; 2];
 
-/// When an index was written.
+/// The state of the directory, and the host's boot, at the time when an index was written.
 struct Header {
     directory: Stat,
     boot_time: i64,
@@ -48,22 +49,22 @@ impl Header {
     }
 }
 
-/// The reservations of one network.
+/// The index of one network's reservations.
 #[derive(Debug)]
 pub(crate) struct Index<'a, F> {
     files: &'a F,
-    /// `None` if the index is new, so that all pages are in memory.
+    /// The index file. `None` if this process has built the index, so that all pages are in memory.
     file: Option<File>,
-    /// The pages that are in memory, by number. Page 0 of the file is the header, which is not among them.
+    /// The loaded pages, by page number. The header (page 0) is not included.
     pages: BTreeMap<u64, Vec<Entry>>,
     page_count: u64,
-    /// When all files were last read, in nanoseconds since 1970.
+    /// When the index was last rebuilt from the files, in nanoseconds since 1970.
     pub(crate) built: i64,
-    /// The modification time of the oldest reservation of a container at that time.
+    /// The modification time of the oldest container reservation when the index was rebuilt.
     pub(crate) oldest: i64,
-    /// Whether it differs from the file.
+    /// Whether the index has changes that are not in its file yet.
     pub(crate) is_changed: bool,
-    /// Whether it may be wrong. It must not be written then, so that the next process reads all files.
+    /// Whether the index may be wrong. A damaged index is not written, so that the next process rebuilds it.
     pub(crate) is_damaged: bool,
 }
 
@@ -75,7 +76,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         let built = wall_clock();
         let mut index =
             Self { files, file: None, pages, page_count, built, oldest, is_changed: true, is_damaged: false };
-        // The last page is always written: it gives the file its length. Pages between that are not written are zeros.
+        // Always write the last page, which sets the file's length. Unwritten pages are holes, and read as empty.
         index.pages.insert(page_count, Vec::new());
         reservations.iter().for_each(|(address, content)| index.insert(*address, content));
         index
@@ -87,7 +88,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         (header.directory == *directory && boot.is_at(header.boot_time) && !header.is_before(boot)).then_some(index)
     }
 
-    /// Opens the index, if it was written before the last boot. Also returns whether it describes `directory`.
+    /// Opens the index if it was written before the last boot. The `bool` is whether `directory` is unchanged since
+    /// then.
     pub(crate) fn open_earlier(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<(Self, bool)> {
         let (index, header) = Self::read(files, path, directory)?;
         header.is_before(boot).then_some((index, header.directory == *directory))
@@ -104,7 +106,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         let header = Header {
             directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
             boot_time: booted as i64,
-            // The header of a10c115d ends before it.
+            // COMPAT(0.2.0): that release's header has no boot id.
             boot_id: rest.first().map_or(0, |[_, id]| *id),
         };
         let index = Self {
@@ -120,8 +122,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         Some((index, header))
     }
 
-    /// Writes the pages that are in memory. The directory must already have the modification time `directory.modified`:
-    /// the old header is then invalid, so it does no harm if this process is killed in between.
+    /// Writes the loaded pages, and then the header. The caller must first set the directory's modification time to
+    /// `directory.modified`. That invalidates the old header, so a partly written index is never used.
     pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
@@ -140,24 +142,24 @@ impl<'a, F: FileSystem> Index<'a, F> {
         write_page(self.files, file, 0, &header)
     }
 
-    /// Whether it was made by this process.
+    /// Whether this process has built the index from the files.
     pub(crate) fn is_new(&self) -> bool {
         self.file.is_none()
     }
 
-    /// The addresses that are reserved for a container. Another program may have overwritten their files since.
+    /// Returns the addresses that are reserved for a container. Another program may have overwritten their files since.
     pub(crate) fn find(&mut self, container: &str) -> Vec<Address> {
         let key = container_key(container);
         self.page(key).iter().filter(|[entry_key, _]| *entry_key == key).map(|[_, address]| Address(*address)).collect()
     }
 
-    /// The first free address from `from` up to and including `to`.
+    /// Returns the first free address from `from` up to and including `to`.
     pub(crate) fn next_free(&mut self, from: Address, to: Address) -> Option<Address> {
         let mut next = from.0;
         while next <= to.0 {
             let reserved = (*self.bitmap(next) >> (next % 128)).trailing_ones();
             next = next.checked_add(reserved.into())?;
-            // Otherwise, all addresses up to the end of the bitmap are reserved.
+            // `next` is free, unless the reserved addresses reach the end of this bitmap.
             if reserved == 0 || !next.is_multiple_of(128) {
                 return Some(Address(next)).filter(|free| *free <= to);
             }
@@ -183,7 +185,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         self.is_changed = true;
     }
 
-    /// The bitmap that has the bit of an address.
+    /// Returns the bitmap that contains an address's bit. Creates the bitmap if it is missing.
     fn bitmap(&mut self, address: u128) -> &mut u128 {
         let key = address / 128;
         // The bitmaps of 4096 addresses are in the same page, so that a search reads few pages. The factor (from the
@@ -196,7 +198,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         &mut page[at][1]
     }
 
-    /// Returns the page for a hash. Reads it, if it is not in memory.
+    /// Returns the page for a hash, and loads it from the file if necessary.
     fn page(&mut self, hash: u128) -> &mut Vec<Entry> {
         let number = 1 + (hash % u128::from(self.page_count)) as u64;
         self.pages.entry(number).or_insert_with(|| {
@@ -208,7 +210,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
     }
 }
 
-/// The key of a container's entries, by which also their page is found.
+/// Hashes a container id. The hash is the key of the container's entries, and selects their page.
 fn container_key(id: &str) -> u128 {
     let digest: [u8; 32] = Sha256::digest(id).into();
     digest.first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes))
@@ -226,7 +228,7 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
     (last[1] == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
-/// Writes the used entries of a page. It is an error if there are too many. The next process then makes a larger index.
+/// Writes the used entries of a page. Fails if they do not fit; the next process then builds a larger index.
 fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entry]) -> io::Result<()> {
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
     let [places @ .., last] = &mut page;
@@ -242,14 +244,15 @@ fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entr
     files.write_at(file, &bytes, number * PAGE_SIZE as u64)
 }
 
-/// Finds damaged bytes. It need not be strong, because only root can write the file.
+/// Returns a page's checksum, which detects corruption. It need not be cryptographic, because only root can write the
+/// file.
 fn checksum(entries: &[Entry]) -> u128 {
     entries.as_flattened().iter().fold(0, |sum: u128, number| sum.rotate_left(1).wrapping_add(*number))
 }
 
 #[cfg(test)]
 impl<F: FileSystem> Index<'_, F> {
-    /// All entries, in the same order for the same reservations.
+    /// Returns all used entries, sorted, so that tests can compare two indexes.
     pub(crate) fn entries(&mut self) -> Vec<Entry> {
         let mut entries: Vec<Entry> = (0..self.page_count).flat_map(|page| self.page(page.into()).clone()).collect();
         entries.retain(|entry| entry[1] != 0);

@@ -1,6 +1,6 @@
-//! The IPAM plugin `host-local`: gives addresses from ranges, and stores reservations in files on this host.
+//! The IPAM plugin `host-local`: assigns addresses from ranges, and stores the reservations in files on this host.
 //!
-//! The files and the lock are those of the reference plugin, so both can be used on the same directory at the same
+//! It uses the same files and the same lock as the reference plugin, so both can work on one directory at the same
 //! time.
 //!
 //! `conf` and `range` read the configuration, `allocate` chooses an address, `store` and `locked_store` read and write
@@ -37,11 +37,8 @@ use crate::file_system::HostFiles;
 use crate::owner::{Owner, Reservation};
 use crate::store::{Paths, Store};
 
-/// Deletes all reservations of a network, whose containers are disconnected. `data_dir` is the key `dataDir` of the
-/// configuration.
-///
-/// # Errors
-/// The file that cannot be deleted.
+/// Deletes all reservations of a network. The caller must have disconnected its containers. `data_dir` is the value of
+/// the key `dataDir`.
 pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error> {
     let Some(paths) = Paths::new(Path::new(data_dir.unwrap_or(DATA_DIR)), network) else { return Ok(()) };
     let delete = |path: &Path, result: io::Result<()>| match result {
@@ -52,11 +49,8 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
     delete(&paths.directory, fs::remove_dir_all(&paths.directory))
 }
 
-/// The id of the container for which an address of a network is reserved. `None` if it is free, or an administrator has
-/// reserved it.
-///
-/// # Errors
-/// If the reservation cannot be read.
+/// Returns the id of the container that has reserved `address` in a network, or `None` if the address is free or
+/// reserved by an administrator.
 pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, Error> {
     let Some(paths) = Paths::new(Path::new(DATA_DIR), network) else { return Ok(None) };
     let store = Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_holder: |_| Ok(None) };
@@ -66,7 +60,7 @@ pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, 
     })
 }
 
-/// The ids of the containers that have got an address of a network within the last `time`.
+/// Returns the ids of the containers whose reservation in a network is younger than `time`.
 #[must_use]
 pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
     let Some(paths) = Paths::new(Path::new(DATA_DIR), network) else { return Vec::new() };
@@ -159,7 +153,7 @@ impl Plugin for HostLocal {
         }
         let ips = request.prev_result()?.unwrap_or_default().ips;
         let mut expected = ips.into_iter().map(|ip| Address::from(ip.address.addr()));
-        // Addresses outside our subnets are from another IPAM plugin.
+        // Addresses outside of the configured subnets come from another IPAM plugin.
         let is_in_subnets = |address: &Address| range::find(&conf.sets, *address).is_some();
         match expected.find(|address| is_in_subnets(address) && !addresses.contains(address)) {
             Some(address) => Err(missing().with_details(format!("{address} of prevResult is not reserved for it"))),
@@ -167,7 +161,7 @@ impl Plugin for HostLocal {
         }
     }
 
-    /// Reserves the addresses of prevResult that are free.
+    /// Restores the missing reservations for the addresses in prevResult. Fails if another owner has one of them.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let store = open(request)?;
@@ -205,8 +199,8 @@ impl Plugin for HostLocal {
     fn status(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let store = Store { find_holder: conf.find_holder, ..open(request)? };
-        // A full range is not broken. After an error, Nomad would skip DEL, and containerd report the node as not
-        // ready.
+        // Report an exhausted range only if the caller asks for all problems, as `cnm status` does. After a failed
+        // STATUS, Nomad skips DEL, and containerd reports the node as not ready.
         let sets = if request.asks_for_all_problems() { &conf.sets[..] } else { &[] };
         let ready = status::status(&store, sets)
             .and_then(|()| conf.resolv_conf.map_or(Ok(()), |path| resolv_conf::read(&path).map(drop)));

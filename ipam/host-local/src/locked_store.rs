@@ -1,4 +1,4 @@
-//! What ADD, DEL, CHECK and GC do with a network's reservations while they hold its lock.
+//! Reads and changes a network's reservations under its lock, for ADD, DEL, CHECK and GC.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -12,7 +12,7 @@ use crate::index::Index;
 use crate::owner::{Owner, Reservation};
 use crate::store::{FindHolder, Store};
 
-/// If no address is free, the files are read again, but not more often than this, in nanoseconds.
+/// The minimum time between two rebuilds of the index while no address is free, in nanoseconds.
 const REREAD_INTERVAL: u64 = 60_000_000_000;
 
 /// The addresses of one owner.
@@ -24,25 +24,26 @@ pub(crate) struct OwnedAddresses {
     pub(crate) legacy: Vec<Address>,
 }
 
-/// The reservations of a network, while this process holds its lock. When it is dropped, it writes the index and
+/// A network's reservations, while this process holds the network's lock. Dropping the value writes the index, and
 /// releases the lock.
 #[derive(Debug)]
 pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
     directory: Stat,
     pub(crate) index: Index<'a, F>,
-    /// Why files could not be read or deleted. If there are errors, the index is not written, so that the next process
-    /// tries to read them again.
+    /// The errors from reading or deleting reservation files. After any error, the index is not written, so that the
+    /// next process reads all files again.
     pub(crate) errors: Vec<Error>,
     _lock: File,
 }
 
 impl<F: FileSystem> Store<F> {
-    /// Reads all files, and releases the reservations from before the last boot. No index of that time is used, so the
-    /// first call after the boot does this.
+    /// Rebuilds the index, and releases the reservations that predate the last boot. The first call after a boot always
+    /// gets here, because an index from an earlier boot is invalid.
     ///
-    /// The clock may have been behind at boot, so that their files seem to be new. Then the index knows them: all of
-    /// them if the directory is unchanged. Otherwise the reference plugin may have reserved some again since.
+    /// If the clock went back at boot, old files look new. The old index identifies them: if the directory is
+    /// unchanged, all reservations are old. Otherwise the reference plugin may have added some, so only the indexed
+    /// containers with a timestamp in the future count as old.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
         let oldest = boot.oldest_file_time();
@@ -58,7 +59,7 @@ impl<F: FileSystem> Store<F> {
         })
     }
 
-    /// Waits for the lock. Creates the directory if it is missing.
+    /// Locks the network's directory, and creates it if it is missing.
     pub(crate) fn lock(&self) -> Result<LockedStore<'_, F>, Error> {
         if let Some(locked) = self.lock_existing()? {
             return Ok(locked);
@@ -68,7 +69,8 @@ impl<F: FileSystem> Store<F> {
         self.lock_existing()?.ok_or_else(|| Error::broken(directory, "another program has just deleted the directory"))
     }
 
-    /// Waits for the lock. Returns `None` if the directory is missing, so there are no reservations.
+    /// Locks the network's directory. Returns `None` if the directory is missing, which means that there are no
+    /// reservations.
     pub(crate) fn lock_existing(&self) -> Result<Option<LockedStore<'_, F>>, Error> {
         let path = &self.paths.lock;
         let failed = |source| Error::io("lock", path, source);
@@ -78,7 +80,7 @@ impl<F: FileSystem> Store<F> {
                 opened => opened.map_err(|source| Error::io("open", path, source))?,
             };
             self.files.lock(&lock).map_err(failed)?;
-            // If the directory was deleted while we waited, others lock another file.
+            // Retry if the lock file was deleted during the wait: other processes would lock a new file.
             if self.files.stat_file(&lock).map_err(failed)?.links > 0 {
                 return LockedStore::new(self, lock).map(Some);
             }
@@ -95,7 +97,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // If a process was killed while it wrote a file, the index does not describe the directory.
+                // Delete the temporary file of a killed writer. Such a file always invalidates the index, so it can
+                // only exist in this branch.
                 let _missing = files.delete(&paths.unfinished);
                 store.release_earlier_boot(&directory)?
             }
@@ -103,7 +106,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(Self { store, directory, index, errors, _lock: lock })
     }
 
-    /// The addresses that are reserved for an owner. If there are `errors`, it may have more.
+    /// Returns the addresses that are reserved for an owner. Unreadable files are skipped, and reported in `errors`.
     pub(crate) fn owned_by(&mut self, owner: &Owner) -> Result<OwnedAddresses, Error> {
         loop {
             let mut owned = OwnedAddresses::default();
@@ -132,12 +135,12 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// The function that finds out who has an address without a reservation.
+    /// Returns the function that detects addresses that are in use without a reservation.
     pub(crate) fn find_holder(&self) -> FindHolder {
         self.store.find_holder
     }
 
-    /// Says who has reserved an address, for an error.
+    /// Describes who has reserved an address, for an error message.
     pub(crate) fn holder(&self, address: Address) -> String {
         let content = self.store.read(address).ok().flatten().unwrap_or_default();
         match Reservation::parse(&content) {
@@ -162,7 +165,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(true)
     }
 
-    /// Releases an owner's address. If that fails, it adds the reason to `errors`.
+    /// Releases an owner's address. A failure is added to `errors`.
     pub(crate) fn release(&mut self, address: Address, owner: &Owner) {
         match self.store.delete(address) {
             Ok(()) => self.index.remove(address, &owner.container),
@@ -170,7 +173,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// Reads all files again.
+    /// Rebuilds the index from the reservation files.
     pub(crate) fn reread(&mut self) -> Result<(), Error> {
         self.retain(&mut |_, _| true)
     }
@@ -182,8 +185,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(())
     }
 
-    /// Tries to find a free address if the index has none: releases reservations from before the last boot, and reads
-    /// all files again. Returns false if that was done less than a minute ago.
+    /// Tries to free addresses in an exhausted range: releases the reservations that predate the boot, and rebuilds the
+    /// index. Returns `false` without doing so if the index has no such reservation, and is less than a minute old.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
         let boot = self.store.boot.oldest_file_time();
         if self.index.oldest >= boot && wall_clock().abs_diff(self.index.built) < REREAD_INTERVAL {
@@ -206,13 +209,14 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     pub(crate) fn set_last_reserved(&self, last: &LastReserved, address: Address) {
         let text = address.to_string();
         let _ignored = match &last.file {
-            // A short text is written completely or not at all, but a longer one would not be cut off.
+            // Overwrite in place, because such a short write is atomic. Longer old content would leave trailing bytes,
+            // so that file is replaced.
             Some(file) if last.content.len() <= text.len() => self.store.files.write_at(file, text.as_bytes(), 0),
             _ => self.replace(&self.store.paths.last_reserved(last.set), &text),
         };
     }
 
-    /// Writes a file. Whenever this process is killed, the old or the new file is there, never a part of it.
+    /// Replaces a file atomically, so that a killed process never leaves a partial file.
     fn replace(&self, path: &Path, content: &str) -> io::Result<()> {
         let Store { files, paths, .. } = self.store;
         let file = files.create(&paths.unfinished)?;
@@ -228,10 +232,10 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         if !self.index.is_changed || self.index.is_damaged || !self.errors.is_empty() {
             return;
         }
-        // A file system with coarse timestamps rounds an odd number, so the index is never used there. It could not be
-        // trusted: two changes may have the same time.
+        // Use an odd number of nanoseconds. A file system with coarse timestamps rounds it, so the index never matches.
+        // That is intended: such a file system could give two changes the same time.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
-        // On error, the next process reads all files.
+        // Ignore errors: the next process rebuilds the index.
         let _unwritten = files
             .set_modified(&paths.directory, directory.modified)
             .and_then(|()| self.index.write(&paths.index, &directory, boot));
@@ -247,7 +251,7 @@ pub(crate) struct LastReserved {
 }
 
 impl LastReserved {
-    /// The address. `None` if the file is missing or has something else.
+    /// Returns the last reserved address, or `None` if the file is missing or invalid.
     pub(crate) fn address(&self) -> Option<Address> {
         let text = std::str::from_utf8(&self.content).ok()?;
         text.trim().parse::<std::net::IpAddr>().ok().map(Address::from)

@@ -1,4 +1,4 @@
-//! The content of a reservation's file: which attachment has the address. The format is that of the reference plugin.
+//! The content of a reservation's file, in the reference plugin's format: which attachment has the address.
 
 /// What the reference plugin writes between container id and interface name.
 const SEPARATOR: &str = "\r\n";
@@ -13,12 +13,12 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// The owner for a container id and an interface name.
+    /// Creates the owner for a container id and an interface name.
     pub(crate) fn new(container: &str, ifname: &str) -> Self {
         Self { container: container.trim().into(), ifname: ifname.into() }
     }
 
-    /// The content of a reservation's file.
+    /// Returns the content of this owner's reservation files.
     pub(crate) fn content(&self) -> String {
         format!("{}{SEPARATOR}{}", self.container, self.ifname)
     }
@@ -29,14 +29,14 @@ impl Owner {
 pub(crate) enum Reservation<'a> {
     /// The file is empty or contains NUL, because its writer was killed or the power failed. The address is free.
     Incomplete,
-    /// A container's interface. `ifname` is empty if the file has only a container id.
+    /// The address is reserved for a container's interface. `ifname` is empty if the file has only a container id.
     Container { id: &'a str, ifname: &'a str },
-    /// Something else, such as an administrator's note. The address is never released.
+    /// The file has other content, such as an administrator's note. The address is never released.
     Other,
 }
 
 impl<'a> Reservation<'a> {
-    /// Reads the content of a file.
+    /// Parses the content of a reservation's file.
     pub(crate) fn parse(content: &'a str) -> Self {
         let content = content.trim();
         if content.is_empty() || content.contains('\0') {
@@ -48,7 +48,8 @@ impl<'a> Reservation<'a> {
         if is_id { Self::Container { id, ifname } } else { Self::Other }
     }
 
-    /// Whether it names a container and its interface. A single word may also be an administrator's note.
+    /// Whether the reservation names both a container and an interface. A file with a single word may be an
+    /// administrator's note instead of a container id.
     pub(crate) fn has_interface(&self) -> bool {
         matches!(self, Self::Container { ifname, .. } if !ifname.is_empty())
     }

@@ -20,11 +20,11 @@ pub(crate) struct RangeConf {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) subnet: IpNet,
-    /// The first address.
+    /// The first address of the range.
     pub(crate) start: Address,
-    /// The last address.
+    /// The last address of the range, inclusive.
     pub(crate) end: Address,
-    /// Never given out.
+    /// The gateway's address, which is never assigned to a container.
     pub(crate) gateway: Address,
 }
 
@@ -71,8 +71,8 @@ impl Range {
             return Err(format!("RangeStart {start} not in network {subnet}"));
         }
 
-        // RFC 4291 section 2.5.5.2. The reference plugin gives them out as IPv4 addresses, with the prefix length of
-        // the IPv6 subnet.
+        // Refuse IPv4-mapped addresses (RFC 4291, section 2.5.5.2). The reference plugin assigns them as IPv4
+        // addresses, with the prefix length of the IPv6 subnet.
         if matches!(subnet, IpNet::V6(_)) && Address::any_v4(start, end) {
             return Err(format!(
                 "the addresses of {subnet} from {start} to {end} include IPv4-mapped ones (::ffff:0:0/96), which no \
@@ -87,8 +87,8 @@ impl Range {
         (self.start..=self.end).contains(&address)
     }
 
-    /// What the subnet uses an address for, if no container can have it. A range may include the first and the last
-    /// address of its subnet, as in the reference plugin.
+    /// Returns the special role that keeps an address from being assigned, such as "gateway". As in the reference
+    /// plugin, the network and broadcast addresses can be assigned if the range explicitly includes them.
     pub(crate) fn purpose(&self, address: Address) -> Option<&'static str> {
         match IpAddr::from(address) {
             _ if address == self.gateway => Some("gateway"),
@@ -130,7 +130,8 @@ impl RangeSet {
         Ok(Self(ranges))
     }
 
-    /// The set without an address: its range ends before it, and begins again behind it. `None` if no address is left.
+    /// Returns the set without `address`, by splitting the range that contains it. Returns `None` if no address is
+    /// left.
     pub(crate) fn without(&self, address: Address) -> Option<Self> {
         let mut ranges = Vec::with_capacity(self.0.len() + 1);
         for range in &self.0 {
@@ -148,20 +149,21 @@ impl RangeSet {
         (!ranges.is_empty()).then_some(Self(ranges))
     }
 
-    /// The subnets of its ranges, as text.
+    /// Returns the subnets of the set's ranges as a comma-separated string.
     pub(crate) fn subnets(&self) -> String {
         let mut subnets: Vec<String> = self.0.iter().map(|range| range.subnet.to_string()).collect();
         subnets.dedup();
         subnets.join(", ")
     }
 
-    /// Whether its addresses are IPv4.
+    /// Whether the set has IPv4 addresses.
     pub(crate) fn is_v4(&self) -> bool {
         self.0.first().is_some_and(|range| range.start.is_v4())
     }
 
-    /// Where to search for a free address, in the order of the reference plugin: after `last` in its range, then in the
-    /// other ranges, and finally from the start of the first range up to `last`. If no range has `last`: in all ranges.
+    /// Returns the spans to search for a free address, in the reference plugin's round-robin order: from after `last`
+    /// to the end of its range, the other ranges, and the start of `last`'s range. If no range contains `last`, returns
+    /// all ranges in order.
     pub(crate) fn search_order(&self, last: Option<Address>) -> Vec<RangePart> {
         let place = last.and_then(|last| self.0.iter().position(|range| range.contains(last)).map(|at| (at, last)));
         let whole = |range: &Range| RangePart { range: *range, from: range.start, to: range.end };
@@ -184,21 +186,21 @@ impl fmt::Display for RangeSet {
     }
 }
 
-/// Finds the set that an address belongs to, and the range: the one that has the address. If there is none, one whose
-/// subnet has it, because a requested address may be outside of `rangeStart` to `rangeEnd`, as in Docker.
+/// Returns the range that contains `address`, and the index of its set. Falls back to a range whose subnet contains the
+/// address: as in Docker, a requested address may be outside of `rangeStart` to `rangeEnd`.
 pub(crate) fn find(sets: &[RangeSet], address: Address) -> Option<(usize, &Range)> {
     let ranges = || sets.iter().enumerate().flat_map(|(index, set)| set.0.iter().map(move |range| (index, range)));
     let is_in_subnet = |range: &Range| range.subnet.contains(&IpAddr::from(address));
     ranges().find(|(_, range)| range.contains(address)).or_else(|| ranges().find(|(_, range)| is_in_subnet(range)))
 }
 
-/// Finds two sets that have a common address, and returns their numbers.
+/// Returns the indexes of two range sets that overlap, if there are any.
 pub(crate) fn overlapping(sets: &[RangeSet]) -> Option<(usize, usize)> {
     overlap(sets.iter().enumerate().flat_map(|(index, set)| set.0.iter().map(move |range| (index, range))))
 }
 
-/// Finds two ranges that overlap, and returns their numbers, the smaller one first. Sorting makes it fast with
-/// thousands of ranges, too.
+/// Returns the indexes of two ranges that overlap, the smaller index first. Sorting keeps this fast for thousands of
+/// ranges.
 fn overlap<'a>(ranges: impl Iterator<Item = (usize, &'a Range)>) -> Option<(usize, usize)> {
     let mut sorted: Vec<(usize, &Range)> = ranges.collect();
     sorted.sort_by_key(|(_, range)| range.start);

@@ -1,4 +1,7 @@
 //! `resolvConf`: copies the settings of a file like /etc/resolv.conf to the result.
+//!
+//! This parser follows the reference plugin, in which `search` lines accumulate. The crate `dns` has a separate parser
+//! that follows resolv.conf(5), in which the last line wins.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,11 +13,11 @@ use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 
 use crate::error::Error;
 
-/// A larger file is an error. It is not a resolv.conf(5).
+/// The maximum size of the `resolvConf` file. A larger file cannot be a real resolv.conf(5).
 const MAX_SIZE: u64 = 1 << 20;
 
-/// Reads the file like the reference plugin: the last `domain` counts, all other keywords add up, unknown ones are
-/// ignored.
+/// Reads a resolv.conf like the reference plugin: the last `domain` wins, `nameserver`, `search` and `options`
+/// accumulate, and other keywords are ignored.
 pub(crate) fn read(path: &Path) -> Result<Dns, Error> {
     let failed = |source| Error::io("read resolvConf", path, source);
     let refused = |reason| Error::broken(path, reason);

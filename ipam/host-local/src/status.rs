@@ -1,4 +1,4 @@
-//! STATUS: whether ADD would find an address. It does not wait for the lock and changes nothing.
+//! STATUS: checks whether ADD would find an address, without waiting for the lock or changing a file.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     }
 
     let Store { files, paths, boot, find_holder } = store;
-    // While another process holds the lock, the index may be incomplete.
+    // Use the index only if the lock is free: another process may be writing the index.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
@@ -31,7 +31,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         || directory.is_some_and(|directory| Index::open_earlier(files, &paths.index, &directory, boot).is_some());
     for set in sets {
         let free = next_free(set, None, *find_holder, |from, to| index.next_free(from, to))?;
-        // ADD releases reservations from before the boot.
+        // A full range is fine if it has reservations from before the boot, because ADD releases them.
         if free.is_none() && !is_rebooted() && index.oldest >= boot.oldest_file_time() {
             return Err(Error::Exhausted { set: set.to_string() });
         }
@@ -39,7 +39,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     Ok(())
 }
 
-/// Fails if no files can be created in a directory. If it is missing, its first existing parent counts.
+/// Fails if no files can be created in a directory. For a missing directory, checks its nearest existing ancestor.
 fn check_writable(directory: &Path) -> Result<(), Error> {
     let flags = AccessFlags::W_OK | AccessFlags::X_OK;
     for path in directory.ancestors().map(|path| if path.as_os_str().is_empty() { Path::new(".") } else { path }) {

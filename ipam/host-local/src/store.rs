@@ -1,5 +1,5 @@
-//! The directory of a network. It is that of the reference plugin: `<dataDir>/<network>/` has one file for each
-//! reservation, named by its address, a `last_reserved_ip.<N>` for each range set, and `lock`.
+//! A network's directory, in the reference plugin's layout: `<dataDir>/<network>/` has one file per reservation, named
+//! by its address, a `last_reserved_ip.<N>` for each range set, and `lock`.
 //!
 //! The files are not synced to the disk: after a power failure no container is running, so no reservation is needed.
 
@@ -15,10 +15,10 @@ use crate::file_system::FileSystem;
 use crate::index::Index;
 use crate::owner::Reservation;
 
-/// What open(2) returns for a socket.
+/// The errno of open(2) on a Unix socket.
 const ENXIO: i32 = 6;
 
-/// Used instead of the content of a directory, a socket, or a file that cannot be read. Like an administrator's note,
+/// The placeholder content for a reservation that is a directory, a socket or unreadable. Like an administrator's note,
 /// it keeps the address reserved.
 const UNREADABLE: &str = "not a readable file";
 
@@ -29,14 +29,15 @@ pub(crate) struct Paths {
     pub(crate) directory: PathBuf,
     /// The file for flock(2).
     pub(crate) lock: PathBuf,
-    /// The index. It is beside the directory, because the reference plugin reads every file in it.
+    /// The index file. It is outside of the network's directory, because the reference plugin reads every file in that
+    /// directory.
     pub(crate) index: PathBuf,
-    /// A file that is being written, before it gets its name.
+    /// The temporary file, which is renamed when it is complete.
     pub(crate) unfinished: PathBuf,
 }
 
 impl Paths {
-    /// The paths for a network. `None` if its name cannot be that of a directory.
+    /// Returns the paths for a network, or `None` if its name is not a valid directory name.
     pub(crate) fn new(data_dir: &Path, network: &str) -> Option<Self> {
         let mut components = Path::new(network).components();
         let is_name =
@@ -53,19 +54,19 @@ impl Paths {
         })
     }
 
-    /// The file of an address's reservation.
+    /// Returns the file of an address's reservation.
     pub(crate) fn reservation(&self, address: Address) -> PathBuf {
         self.directory.join(address.to_string())
     }
 
-    /// The file with the last address that was reserved in a range set.
+    /// Returns the file with the last address that was reserved in a range set.
     pub(crate) fn last_reserved(&self, set: usize) -> PathBuf {
         self.directory.join(format!("last_reserved_ip.{set}"))
     }
 }
 
-/// A function that finds the holder of an address that is not reserved, for example `the host`. It returns `None` if no
-/// holder is known.
+/// A function that returns who uses an address without a reservation, for example `the host`, or `None` if nobody is
+/// known to use it.
 pub(crate) type FindHolder = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
 /// The reservations of a network.
@@ -83,7 +84,8 @@ impl<F: FileSystem> Store<F> {
         Ok(self.open(address)?.map(|(content, _)| content))
     }
 
-    /// Opens and reads the file of an address's reservation. Instead of a directory or a socket, it returns no file.
+    /// Returns the content and the open file of an address's reservation. For a directory or a socket, returns
+    /// [`UNREADABLE`] without a file.
     fn open(&self, address: Address) -> Result<Option<(String, Option<File>)>, Error> {
         let path = self.paths.reservation(address);
         match self.files.open(&path).and_then(|file| Ok((self.files.read(&file)?, file))) {
@@ -105,9 +107,9 @@ impl<F: FileSystem> Store<F> {
         }
     }
 
-    /// Reads all reservations, deletes those for which `keep` returns false, and makes an index of the others. `keep`
-    /// also gets the modification time of the file, in nanoseconds since 1970. Also returns why files could not be read
-    /// or deleted.
+    /// Reads all reservations, and deletes each for which `keep` returns false. `keep` also gets the file's
+    /// modification time, in nanoseconds since 1970. Returns the index of the remaining reservations, and the errors of
+    /// single files.
     pub(crate) fn retain(
         &self,
         keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool,

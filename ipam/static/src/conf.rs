@@ -1,10 +1,10 @@
-//! Reads and checks the configuration.
+//! Parses and validates the configuration of the plugin `static`.
 
 use cni::address::{parse_cidr, parse_ip};
 use cni::json::Node;
 use cni::{Code, Dns, Error, Ip, Request, Route, Version};
 
-/// What ADD returns.
+/// The addresses, routes and DNS settings that ADD returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conf {
     pub(crate) ips: Vec<Ip>,
@@ -41,8 +41,8 @@ const fn ip(address: ipnet::IpNet, gateway: Option<std::net::IpAddr>) -> Ip {
     Ip { address, gateway, interface: None }
 }
 
-/// The addresses that replace those of the configuration: `runtimeConfig.ips`, or `args.cni.ips`. `None` if there are
-/// none.
+/// Returns the addresses in `runtimeConfig.ips`, or else in `args.cni.ips`. They replace the configured addresses.
+/// Returns `None` if both lists are empty.
 fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     for source in request.runtime_config()?.into_iter().chain(request.args_cni()?) {
         let list = source.list("ips")?;
@@ -54,7 +54,8 @@ fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     Ok(None)
 }
 
-/// The addresses of `IP` in `CNI_ARGS`. Each has the gateway of `GATEWAY` that is in its subnet.
+/// Returns the addresses from the key `IP` of `CNI_ARGS`. Each gets the gateway from the key `GATEWAY` that is in its
+/// subnet.
 fn of_arguments(request: &Request) -> Result<Vec<Ip>, Error> {
     let arguments = request.cni_args(&["IP", "GATEWAY"])?;
     let list =

@@ -9,7 +9,7 @@ use cni::{AddResult, Attachment, Code, Error, Plugin, Request};
 
 use crate::conf::Conf;
 
-/// CHECK found a difference.
+/// The CNI error code for a prevResult that differs from the configuration.
 const DRIFT: Code = Code::Other(100);
 
 /// The IPAM plugin `static`.

@@ -11,7 +11,7 @@ use crate::owner::Owner;
 use crate::range::{RangeConf, RangeSet};
 use crate::store::Store;
 
-/// ADD and DEL make fewer system calls.
+/// An upper bound for the number of system calls in one ADD or DEL.
 const MAX_CALLS: usize = 200;
 
 fn sets() -> Vec<RangeSet> {
@@ -45,8 +45,8 @@ enum Before {
     Index,
     /// Two containers, but no index.
     NoIndex,
-    /// Two containers, incomplete files for the next addresses, and a `last_reserved_ip.0` that is longer than the next
-    /// one.
+    /// Two containers, incomplete files for the next addresses, and a `last_reserved_ip.0` whose content is longer than
+    /// the next address.
     IncompleteFiles,
 }
 

@@ -10,17 +10,16 @@ use crate::file_system::{FileSystem, HostFiles, Stat};
 /// What happens at the selected call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It fails with this errno. Later calls work.
+    /// The system call fails with this errno. Later calls work.
     Error(i32),
-    /// The process is killed: this call and all later ones do nothing. If it writes to a new file, half of that is
-    /// done.
+    /// The process is killed: this call and all later calls do nothing. A write to a new file stores half of its bytes.
     Kill,
 }
 
 /// The real file system, with a fault at one call.
 #[derive(Debug)]
 pub(crate) struct FaultyFiles {
-    /// The number of the call, from 0.
+    /// The index of the system call that gets the fault, from 0.
     at: usize,
     fault: Fault,
     calls: Cell<usize>,
@@ -47,7 +46,7 @@ impl FaultyFiles {
     }
 }
 
-/// Defines methods that count the call and then do the same as those of [`HostFiles`].
+/// Defines methods that count the call, and then delegate to [`HostFiles`].
 macro_rules! counted {
     ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
         $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> {

@@ -49,7 +49,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Two sets. The addresses of the first one are in several bitmaps of the index.
+/// Returns two range sets. The first set spans several bitmaps of the index.
 fn sets() -> Vec<RangeSet> {
     let conf = |subnet: &str, start: &str, end: &str| RangeConf {
         subnet: subnet.parse().expect("a subnet"),
@@ -93,7 +93,7 @@ impl Model {
         self.files.get(&address).is_none_or(|content| Reservation::parse(content) == Reservation::Incomplete)
     }
 
-    /// Tries each address after the last one.
+    /// Searches for a free address by trying each address after the last reserved address.
     fn next(&self, index: usize, set: &RangeSet) -> Option<Address> {
         let last = self.last.get(&index).copied();
         set.search_order(last)
@@ -138,7 +138,7 @@ impl Model {
     }
 }
 
-/// Whether a reservation is that of a valid container.
+/// Whether a reservation belongs to a valid container.
 fn is_valid(reservation: Reservation<'_>, valid: &BTreeSet<u8>) -> bool {
     match reservation {
         Reservation::Container { id, .. } => valid.iter().any(|container| owner(*container).container == id),
@@ -184,7 +184,8 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
                 Some((container, false)) => owner(*container).container,
                 None => String::new(),
             };
-            // Like the reference plugin, only if there is no file. The index cannot notice that a file is overwritten.
+            // Like the reference plugin, write only if the file is missing. The index cannot notice an overwritten
+            // file.
             let path = directory.join(address(*at).to_string());
             if !path.exists() {
                 fs::write(&path, &content).expect("written");
@@ -213,7 +214,7 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
             }
         },
     }
-    // An ADD that fails may have changed them.
+    // A failed ADD may have changed the last reserved addresses.
     model.last.clear();
     for index in 0..2 {
         let text = fs::read_to_string(store.paths.last_reserved(index)).unwrap_or_default();

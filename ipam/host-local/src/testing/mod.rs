@@ -67,7 +67,7 @@ pub(crate) fn reservations(data_dir: &Path) -> BTreeMap<String, String> {
     found
 }
 
-/// Whether the next process would use the index. If so, it must be the same as a new one.
+/// Whether the next process would use the index. If so, asserts that it equals a rebuilt index.
 pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let store = store(data_dir, HostFiles);
     let Ok(directory) = store.files.stat(&store.paths.directory) else { return false };

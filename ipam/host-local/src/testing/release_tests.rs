@@ -22,7 +22,7 @@ fn attachment(container: &str, ifname: &str) -> Attachment {
     Attachment { container_id: container.into(), ifname: ifname.into() }
 }
 
-/// Makes a reservation one from before the boot. The index of that time is not used.
+/// Backdates a reservation to before the boot. As after a real boot, the existing index is not used.
 fn make_older_than_boot(data: &Path, name: &str) {
     let before = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
     let file = File::options().write(true).open(data.join("net").join(name)).expect("a reservation");

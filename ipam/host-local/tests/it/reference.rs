@@ -1,4 +1,4 @@
-//! Compares the results with those of the reference plugin, and uses both on the same directory.
+//! Compares cnm's results with the reference plugin's results, and runs both plugins on the same directory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -83,7 +83,7 @@ fn results_and_errors_are_the_same() {
                 _ => panic!("{ipam} {args}: reference {theirs:?}, ours {ours:?}"),
             }
         }
-        // The results of DEL may differ: ours also works if the ranges are invalid.
+        // The results of DEL may differ: cnm's DEL also works if the ranges are invalid.
         assert_eq!(stores[0].0, stores[1].0, "{ipam} {args}");
     }
 }
