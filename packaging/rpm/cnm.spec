@@ -1,6 +1,6 @@
 # The RPM package, from the files that scripts/dist has put into the directory cnm_tree.
 
-# All builds of a commit give the same bytes.
+# Make the build reproducible.
 %global _buildhost cnm
 %global use_source_date_epoch_as_buildtime 1
 %global clamp_mtime_to_source_date_epoch 1
@@ -33,7 +33,7 @@ cp -a "%{cnm_tree}/." "%{buildroot}"
 
 %post
 if test "$1" = 1 && command -v systemctl >/dev/null; then
-    # overlay-agent needs a configuration, which `cnm cluster` writes. It stays after a removal.
+    # Enable overlay-agent only if its configuration exists: `cnm cluster` writes it, and a removal keeps it.
     systemctl --quiet enable cnm-overlay.socket cnm-repair.service || :
     test ! -e /etc/overlay-agent.toml || systemctl --quiet enable overlay-agent.service || :
 fi
@@ -51,12 +51,13 @@ for file in /usr/local/bin/cnm /usr/local/bin/overlay-agent /usr/local/lib/syste
 done
 
 %triggerun -- cnm < 0.4.0
-# Only a trigger learns the previous version. The file exists if the first run has found that version's firewall table.
+# Only a trigger can depend on the previous version. The marker file exists if `cnm upgrade` in the post script has
+# already recognised that version by its firewall table.
 test -e /var/lib/cnm/firewall-settings-upgraded || /usr/bin/cnm upgrade --from 0.3.0 || :
 
 %preun
 if test "$1" = 0; then
-    # The units may be those of another installation.
+    # Leave the units alone if they belong to another installation in /usr/local.
     if command -v systemctl >/dev/null && test ! -e /usr/local/lib/systemd/system/overlay-agent.service; then
         test ! -d /run/systemd/system || systemctl stop cnm-repair.service overlay-agent.service cnm-overlay.socket || :
         systemctl --quiet disable cnm-repair.service overlay-agent.service cnm-overlay.socket || :

@@ -1,8 +1,8 @@
-//! The program `cnm-resolver`.
+//! The binary `cnm-resolver`: the DNS server for containers.
 
 use std::process::ExitCode;
 
-/// The allocator of musl would map and unmap memory for nearly every query.
+/// Replaces musl's allocator, which would map and unmap memory for nearly every query.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 

@@ -1,9 +1,9 @@
-//! The command `cnm`. Under other names, it is a network driver of podman or Docker.
+//! The command `cnm`. When executed under a driver's name, the binary acts as that network driver for podman or Docker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The allocator of musl would map and unmap memory hundreds of times in one call of podman.
+/// Replaces musl's allocator, which would map and unmap memory hundreds of times in one call from podman.
 #[cfg(feature = "agent")]
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// The allocator of musl would map and unmap memory for nearly every message.
+/// Replaces musl's allocator, which would map and unmap memory for nearly every message.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
