@@ -40,8 +40,12 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
     }
     match response.as_deref() {
         Some(OK) => Ok(()),
-        Some(error) => Err(KernelError::other("answer DNS questions in the sandbox", error)),
-        None => Err(KernelError::other(format!("ask {PROGRAM}"), "it has ended")),
+        Some(error) => Err(KernelError::other("set up DNS in the container", error)),
+        None => {
+            let log = directory.log();
+            let cause = format!("the resolver exited without responding; see the system journal or {}", log.display());
+            Err(KernelError::other(format!("ask {PROGRAM}"), cause))
+        }
     }
 }
 
