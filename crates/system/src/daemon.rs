@@ -140,7 +140,10 @@ fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> 
             return Ok(false);
         }
         if start.elapsed() > START_TIMEOUT {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it was not ready after {START_TIMEOUT:?}")));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("the daemon was not ready after {START_TIMEOUT:?}"),
+            ));
         }
         thread::sleep(READY_INTERVAL);
     }
@@ -171,17 +174,21 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
                 continue;
             }
             if !programs::is_own_daemon(&path) {
-                log::warn(format!("{} was replaced by another project's file, which is not executed", path.display()));
+                let path = path.display();
+                log::warn(format!("{path} was replaced by another project's file; the old binary keeps running"));
             } else if let Some(version) = read_version(&path) {
                 return notify(NewBinary { path, version });
             } else {
-                log::warn(format!("{} was replaced, but the new binary does not work", path.display()));
+                let path = path.display();
+                log::warn(format!(
+                    "{path} was replaced, but the new binary does not work; the old binary keeps running"
+                ));
             }
             refused = state;
         }
     };
     if let Err(error) = thread::Builder::new().stack_size(256 << 10).spawn(watch) {
-        log::warn(format!("an upgrade will not be noticed: {error}"));
+        log::warn(format!("cannot watch this daemon's binary, so restart the daemon after an upgrade: {error}"));
     }
 }
 

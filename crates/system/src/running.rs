@@ -144,7 +144,9 @@ impl RunningProcess {
         self.signal(signal)?;
         let mut polled = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, PollTimeout::from(END_TIMEOUT_MS))? {
-            0 => Err(io::Error::new(io::ErrorKind::TimedOut, format!("process {} does not end", self.id))),
+            0 => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("process {} did not exit after {signal}", self.id)))
+            }
             _ => Ok(()),
         }
     }
