@@ -81,7 +81,7 @@ impl Gateways {
             }
             Err(error) if self.has_redirected => log::warn(error),
             Err(error) => {
-                log::info(format!("using port {PORT} of the gateways, because it cannot be redirected: {error}"));
+                log::info(format!("cannot redirect DNS queries, so listening on port {PORT} of the gateways: {error}"));
                 self.redirection = None;
                 self.listeners.clear();
                 self.update_listeners(&wanted, inherited);

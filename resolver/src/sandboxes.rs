@@ -146,7 +146,7 @@ impl Sandboxes {
         // sandbox.
         let open = self.open.get(&file.inode);
         if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
-            return Err(format!("{} does not exist any more", file.path));
+            return Err(format!("the network namespace {} does not exist any more", file.path));
         }
 
         let is_same = |other: &&SandboxFile| other.has_same_netns(file);
@@ -166,7 +166,8 @@ impl Sandboxes {
             return Ok(());
         }
 
-        let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
+        let path =
+            find(file, peer).ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         let redirection = Redirection {
             is_beside_other_resolver: self.is_beside_other_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
@@ -209,16 +210,17 @@ impl Sandboxes {
     /// Fails unless queries from an attachment's sandbox, and queries to the gateways, reach the resolver.
     pub(crate) fn check(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         self.check_gateways()?;
-        let file = self.attachments.get(tag).ok_or("the resolver does not know the container")?;
+        let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
         let open = self.open.get(&file.inode);
-        let open = open.ok_or_else(|| format!("the resolver has no socket in {}", file.path))?;
-        let path = find(file, peer).ok_or_else(|| format!("{} does not exist any more", file.path))?;
+        let open = open.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
+        let path =
+            find(file, peer).ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         if open.redirection.is_beside_other_resolver && !self.is_beside_other_resolver(file, &path)? {
             return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
         }
 
         if open.is_redirected && !open.redirection.exists(&path)? {
-            return Err(format!("the firewall rule for DNS questions is missing in {}", file.path));
+            return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
         }
         Ok(())
     }
@@ -280,7 +282,7 @@ impl OpenSandbox {
         for (address, sockets) in opened {
             let listener = sockets.listen(Rc::clone(&self.handler));
             let listener =
-                listener.map_err(|error| format!("cannot use the sockets in {}: {error}", self.file.path))?;
+                listener.map_err(|error| format!("cannot use the DNS sockets in {}: {error}", self.file.path))?;
             self.listeners.insert(address, listener);
         }
         Ok(())

@@ -153,7 +153,9 @@ impl Origin {
     /// Opens a socket that is connected to a server, or for TCP begins to connect.
     fn connect(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
         match self {
-            Self::HostInstead(health) if health.is_reachable.get() => Err(io::Error::other("the sandbox reaches it")),
+            Self::HostInstead(health) if health.is_reachable.get() => {
+                Err(io::Error::other("the server is queried from the sandbox instead"))
+            }
             Self::Host | Self::HostInstead(_) => connect(server, transport),
             Self::Sandbox(listening) => {
                 let listening = listening.upgrade().ok_or(io::ErrorKind::NotFound)?;
