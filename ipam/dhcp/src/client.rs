@@ -219,12 +219,13 @@ pub(crate) fn explain(error: &io::Error, ifname: &str, limits: Limits) -> cni::E
     let seconds = limits.total.as_secs();
     match error.kind() {
         io::ErrorKind::TimedOut => {
-            cni::Error::internal(format!("no DHCP server has answered on {ifname} for {seconds} seconds"))
-                .with_details("is the master connected to the LAN, and does its switch accept further MAC addresses?")
+            cni::Error::internal(format!("no DHCP server has answered on {ifname} for {seconds} seconds")).with_details(
+                "check that the parent interface is on a LAN with DHCP, and that the switch allows extra MAC addresses",
+            )
         }
         io::ErrorKind::ConnectionRefused => {
             cni::Error::internal(format!("the DHCP server on {ifname} has refused the address that it had offered"))
         }
-        _ => cni::Error::internal(format!("ask for an address on {ifname}: {error}")),
+        _ => cni::Error::internal(format!("cannot request a DHCP lease on {ifname}: {error}")),
     }
 }

@@ -18,11 +18,11 @@ use crate::socket::listen;
 
 const HELP: &str = "\
 dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
-  -socketpath PATH      its socket, /run/cni/dhcp.sock by default; \"daemonSocketPath\" of the networks must be the same.
-                        systemd can pass the socket, too
-  -hostprefix PATH      directory with the files of the host, if it runs in a container
-  -pidfile PATH         file for its process id
-  -timeout TIME         how long it waits for the answer to a request, 10s by default
+  -socketpath PATH      the daemon's socket, /run/cni/dhcp.sock by default; must equal the networks' \"daemonSocketPath\".
+                        systemd's socket activation works, too
+  -hostprefix PATH      where the host's root file system is mounted, if the daemon runs in a container
+  -pidfile PATH         file to which the daemon writes its process id
+  -timeout TIME         how long to wait for a DHCP server's reply, 10s by default
   -resendmax TIME       the longest pause before a message is sent again, 62s by default
   -resendtimeout TIME   how long a container waits for an address, 1m by default
   -broadcast            has no effect: servers always answer by broadcasts

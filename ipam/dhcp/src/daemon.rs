@@ -106,7 +106,7 @@ impl Daemon {
                 match self.end_if_idle(listener, socket_inode) {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
-                    Err(error) => log::warn(format!("remove the socket: {error}")),
+                    Err(error) => log::warn(format!("cannot remove the idle daemon's socket: {error}")),
                 }
             }
         }
@@ -122,7 +122,7 @@ impl Daemon {
             Err(error) => {
                 // Sleep to avoid a busy loop: the connection stays in the backlog, for example until a file descriptor
                 // is free.
-                log::warn(format!("accept a connection: {error}"));
+                log::warn(format!("cannot accept a connection from a plugin: {error}"));
                 let _ = poll(&mut [], timeout);
                 return;
             }
@@ -181,7 +181,7 @@ impl Daemon {
     fn spawn(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) -> bool {
         let daemon = Arc::clone(self);
         let spawned = thread::Builder::new().stack_size(256 << 10).spawn(move || work(&daemon));
-        spawned.inspect_err(|error| log::warn(format!("start a thread: {error}"))).is_ok()
+        spawned.inspect_err(|error| log::warn(format!("cannot start a thread: {error}"))).is_ok()
     }
 
     /// Removes the socket and returns `true` if the daemon can exit: a plugin has started it, and no lease or request

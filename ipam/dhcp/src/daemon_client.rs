@@ -34,7 +34,7 @@ impl DaemonClient<'_> {
     pub(crate) fn ask(&self, request: &DaemonRequest) -> Result<Json, Error> {
         let failed = |error: io::Error| {
             Error::new(Code::Io, format!("error dialing DHCP daemon: {}: {error}", self.socket.display()))
-                .with_details("the daemon renews the addresses; its log is in the system's journal")
+                .with_details("`dhcp daemon` holds the containers' leases; see its log: journalctl -t cni-dhcp")
         };
         let line = serde_json::to_string(request).map_err(|error| failed(error.into()))?;
 
@@ -49,7 +49,7 @@ impl DaemonClient<'_> {
                         return Err(error);
                     }
                     // DEL must succeed, so that the container can stop. The lease expires on the DHCP server.
-                    eprintln!("warning: the lease is not released: {error}");
+                    eprintln!("warning: the DHCP lease was not released, and will expire on the server: {error}");
                     return parse_response("{}");
                 }
                 Ok(response) => return parse_response(&response),
@@ -87,8 +87,8 @@ impl DaemonClient<'_> {
     fn start(&self) -> io::Result<()> {
         let mut programs = self.path.split(':').map(|directory| Path::new(directory).join("dhcp"));
         let program = programs.find(|program| is_own_daemon(program));
-        let program =
-            program.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "CNI_PATH has no plugin dhcp of cnm"))?;
+        let program = program
+            .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "cnm's `dhcp` plugin was not found in CNI_PATH"))?;
         start_daemon(&program, self.socket)
     }
 
@@ -98,13 +98,20 @@ impl DaemonClient<'_> {
         let id = socket::peer(stream).unwrap_or_default();
         let unit = RunningProcess::open(id, &[]).and_then(|process| process.service());
         let advice = match unit {
-            Some(unit) => format!("stop it, and its socket if it has one: systemctl disable --now {unit} {}", unit.replace(".service", ".socket")),
-            // systemd has created the socket.
-            None if id == 1 => "stop its socket and service: systemctl disable --now cni-dhcp.socket cni-dhcp.service; see: systemctl list-sockets".into(),
+            Some(unit) => {
+                let socket_unit = unit.replace(".service", ".socket");
+                format!(
+                    "stop the other daemon and its socket unit, if any: systemctl disable --now {unit} {socket_unit}"
+                )
+            }
+            // The peer is PID 1, so the daemon uses systemd's socket activation.
+            None if id == 1 => "stop the other daemon: systemctl disable --now cni-dhcp.socket cni-dhcp.service; \
+                if its units have other names, see: systemctl list-sockets"
+                .into(),
             None => format!("stop the process {id}, or whatever starts it"),
         };
         Error::internal(format!("the daemon of the reference plugin answers at {}", self.socket.display()))
-            .with_details(format!("this plugin has its own, and starts it when it is needed; {advice}"))
+            .with_details(format!("cnm's dhcp plugin needs this socket for its own daemon; {advice}"))
     }
 }
 

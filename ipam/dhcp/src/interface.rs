@@ -112,7 +112,10 @@ impl Interface {
                 Ok(()) => {}
                 Err(error) if is_of(route, transition.to) => outcome = Err(error),
                 // A route that is not from the lease may fail, because its gateway is outside of the new subnet.
-                Err(error) => log::warn(format!("a route of {} is lost: {error}", transition.from.address)),
+                Err(error) => log::warn(format!(
+                    "cannot restore a route after the lease of {} changed: {error}",
+                    transition.from.address
+                )),
             }
         }
 

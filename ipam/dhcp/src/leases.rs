@@ -78,7 +78,7 @@ impl Leases {
         for lease in store::read_all(&leases.settings.socket) {
             let attachment = lease.attachment.clone();
             if leases.settings.has_container_ended(&lease) {
-                log::info(format!("{} is given up: its container has ended", lease.binding.address));
+                log::info(format!("the lease of {} is given up: its container has ended", lease.binding.address));
                 let _ = store::remove(&leases.settings.socket, &attachment);
                 continue;
             }
@@ -174,8 +174,9 @@ impl Leases {
         let ack = client.acquire(wanted, limits).map_err(|error| explain(&error, &target.attachment.ifname, limits))?;
         if !ack.binding.has_subnet() {
             let _ = client.release(ack.binding.address, ack.server);
-            return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK")
-                .with_details("the server must send it; without \"request\" in ipam, it is asked for"));
+            return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK").with_details(
+                "the DHCP server must send option 1; remove \"skipDefault\" from ipam.request if it is set",
+            ));
         }
         Ok(ack)
     }
@@ -206,7 +207,8 @@ impl Leases {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
             let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
-            return Err(Error::new(DRIFT, msg + &cause).with_details("`cnm repair` asks the server for it again"));
+            return Err(Error::new(DRIFT, msg + &cause)
+                .with_details("`cnm repair` requests the lease from the DHCP server again"));
         };
         match renewal.problem() {
             Some(problem) => Err(Error::new(DRIFT, format!("dhcp: {problem}"))),
@@ -284,7 +286,10 @@ impl Leases {
         let Some(mut renewal) = locked(&slot.renewal).take() else { return };
         if let Err(error) = renewal.release(&self.settings) {
             // Only warn: without renewals, the lease expires on the server.
-            log::warn(format!("{} was not given back: {error}", renewal.lease.binding.address));
+            log::warn(format!(
+                "cannot release the lease of {}, so it will expire: {error}",
+                renewal.lease.binding.address
+            ));
         }
     }
 

@@ -99,9 +99,8 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
     }
     let msg =
         format!("dhcp: the server has changed the address of {ifname} from {} to {address}", first.address.addr());
-    Err(Error::new(DRIFT, msg).with_details(
-        "the saved result has the old one; `cnm repair` updates it, and so does a restart of the container",
-    ))
+    Err(Error::new(DRIFT, msg)
+        .with_details("the saved result has the old address; run `cnm repair`, or restart the container"))
 }
 
 /// Returns an attachment's current address and routes, if the DHCP server has changed them since ADD. `socket` is the
@@ -120,12 +119,12 @@ impl Plugin for Dhcp {
     }
 
     fn help(&self) -> &'static str {
-        "Gives each container an address of a DHCP server. A process in the background renews it; it is started when it is needed.\n\
+        "Gets each container's address from a DHCP server. A daemon, started on demand, renews the leases.\n\
          Keys of \"ipam\":\n\
-         \x20 provide           what the server learns: list of {option, value, fromArg}; fromArg is a key of CNI_ARGS\n\
+         \x20 provide           DHCP options to send: list of {option, value, fromArg}; fromArg is a key of CNI_ARGS\n\
          \x20 request           options that the server should send: list of {option, skipDefault}\n\
          \x20 priority          the metric of the routes\n\
-         \x20 daemonSocketPath  the socket of the process, /run/cni/dhcp.sock by default\n\
+         \x20 daemonSocketPath  the daemon's socket, /run/cni/dhcp.sock by default\n\
          Options have numbers, or these names: dhcp-client-identifier, subnet-mask, routers, host-name, user-class,\n\
          vendor-class-identifier.\n"
     }
@@ -139,7 +138,7 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         let add = DaemonRequest::Add(lease_request(request, &conf)?);
         let response = DaemonClient { socket: &socket, path: &request.path }.ask(&add)?;
-        let mut result = AddResult::parse(&Node::named("answer of the DHCP daemon", &response), Version::V1_1_0)?;
+        let mut result = AddResult::parse(&Node::named("response of the DHCP daemon", &response), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
         Ok(result)
     }

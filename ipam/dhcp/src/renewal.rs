@@ -145,7 +145,7 @@ impl Renewal {
         let answer = client.renew(address, lease.server, audience, timeout);
         drop(client);
 
-        match answer.map_err(|error| Error::internal(format!("renew the lease of {address}: {error}")))? {
+        match answer.map_err(|error| Error::internal(format!("cannot renew the lease of {address}: {error}")))? {
             Answer::Accepted(ack) => return self.accept(ack, settings),
             Answer::Refused => self.end("was refused by the server"),
             Answer::None => {
@@ -245,7 +245,7 @@ impl Renewal {
     fn open_interface(&mut self, settings: &Settings) -> Result<Interface, Error> {
         let lease = &mut self.lease;
         let netns = self.netns.clone().map_or_else(|| settings.open_netns_of(lease).map(Arc::new), Ok);
-        let netns = netns.map_err(|error| Error::internal(format!("open {}: {error}", lease.netns)))?;
+        let netns = netns.map_err(|error| Error::internal(format!("cannot open {}: {error}", lease.netns)))?;
         let interface = Interface::open(&netns, &lease.attachment.ifname, lease.link)?;
         lease.link = Some(interface.identity());
         Ok(interface)
