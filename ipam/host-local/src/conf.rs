@@ -80,7 +80,8 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
         let address = Address::from(entry.as_ip()?);
         if requested.contains(&address) {
             let msg = format!("requested IP address {address} is not available: it is the auxiliary address {name:?}");
-            return Err(Error::new(OCCUPIED, msg).with_details("request another one"));
+            return Err(Error::new(OCCUPIED, msg)
+                .with_details("request another address, or remove this address from ipam.auxiliaryAddresses"));
         }
         for set in &mut *sets {
             *set = set.without(address).ok_or_else(|| entry.invalid("no address is left for containers"))?;
@@ -128,7 +129,7 @@ fn read_range(range: &Node<'_>, subnet: ipnet::IpNet) -> Result<RangeConf, Error
 
 fn check_sets(confs: &[(String, Vec<RangeConf>)], version: Version) -> Result<Vec<RangeSet>, Error> {
     if confs.is_empty() {
-        return Err(Error::config("ipam: no IP ranges specified"));
+        return Err(Error::config("ipam: no IP ranges specified").with_details("set ipam.subnet or ipam.ranges"));
     }
     let mut sets = Vec::with_capacity(confs.len());
     for (index, (path, ranges)) in confs.iter().enumerate() {

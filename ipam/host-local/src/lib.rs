@@ -91,7 +91,7 @@ impl Plugin for HostLocal {
          \x20 ranges      list of range sets, each a list of {subnet, rangeStart, rangeEnd, gateway};\n\
          \x20             each container gets one address from each set\n\
          \x20 subnet, rangeStart, rangeEnd, gateway\n\
-         \x20             a set with a single range, before those of \"ranges\"\n\
+         \x20             a set with a single range, used before the sets in \"ranges\"\n\
          \x20 auxiliaryAddresses\n\
          \x20             {name: address} of other machines; no container gets them, also not on request\n\
          \x20 routes      copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
@@ -156,7 +156,10 @@ impl Plugin for HostLocal {
         // Addresses outside of the configured subnets come from another IPAM plugin.
         let is_in_subnets = |address: &Address| range::find(&conf.sets, *address).is_some();
         match expected.find(|address| is_in_subnets(address) && !addresses.contains(address)) {
-            Some(address) => Err(missing().with_details(format!("{address} of prevResult is not reserved for it"))),
+            Some(address) => {
+                Err(missing()
+                    .with_details(format!("{address} is in prevResult, but is not reserved for the container")))
+            }
             None => Ok(()),
         }
     }

@@ -28,7 +28,7 @@ impl Plugin for Static {
          \x20 routes     copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
          \x20 dns        copied to the result: {nameservers, domain, search, options}\n\
          CNI_ARGS \"IP=10.1.2.3/24,fd00::3/64;GATEWAY=10.1.2.1\" adds addresses. args.cni.ips replaces all addresses, and\n\
-         runtimeConfig.ips also those.\n"
+         runtimeConfig.ips takes precedence over args.cni.ips.\n"
     }
 
     fn keys(&self) -> &'static [&'static str] {
@@ -58,7 +58,8 @@ impl Plugin for Static {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;
                 let msg = format!("static: Failed to match addr {address} on interface {ifname}");
-                return Err(Error::new(DRIFT, msg).with_details("its gateway in prevResult differs"));
+                return Err(Error::new(DRIFT, msg)
+                    .with_details("the gateway in prevResult differs from the configured gateway"));
             }
         }
         Ok(())
