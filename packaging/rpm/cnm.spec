@@ -47,7 +47,7 @@ if test -d /run/systemd/system; then
     done
 fi
 for file in /usr/local/bin/cnm /usr/local/bin/overlay-agent /usr/local/lib/systemd/system/overlay-agent.service /opt/cni/bin/vxlan-overlay; do
-    test ! -e $file || echo "warning: $file of another installation hides this package; see /usr/share/doc/cnm/docs/install.md" >&2
+    test ! -e $file || echo "warning: $file is from another cnm installation, and is used instead of this package; see /usr/share/doc/cnm/docs/install.md" >&2
 done
 
 %triggerun -- cnm < 0.4.0
@@ -62,8 +62,8 @@ if test "$1" = 0; then
         test ! -d /run/systemd/system || systemctl stop cnm-repair.service overlay-agent.service cnm-overlay.socket || :
         systemctl --quiet disable cnm-repair.service overlay-agent.service cnm-overlay.socket || :
     fi
-    /usr/bin/cnm uninstall --restore-plugins --bin-dir /usr/bin || echo "warning: restart all containers that cnm has connected" >&2
-    test ! -e /etc/overlay-agent.toml || echo "/etc/overlay-agent.toml stays, with the key of the cluster"
+    /usr/bin/cnm uninstall --restore-plugins --bin-dir /usr/bin || echo "warning: cannot switch running containers to other CNI plugins; restart all containers that cnm has connected" >&2
+    test ! -e /etc/overlay-agent.toml || echo "/etc/overlay-agent.toml was kept; it contains the cluster's key"
 fi
 
 %postun
