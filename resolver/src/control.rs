@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::sandboxes::Sandboxes;
 use crate::upgrade;
 
@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
-pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherited) -> io::Result<()> {
+pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
     let log = directory.log();
     let listener = listen(&socket, Replace::Always)?;

@@ -13,7 +13,7 @@ use netfilter::{GatewayClients, GatewayRedirection};
 use system::log;
 
 use crate::handler::{Handler, Place};
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{Listener, REDIRECTED_PORT, Sockets};
 use crate::networks::Networks;
 use crate::upgrade;
@@ -56,7 +56,7 @@ impl Gateways {
 
     /// Listens on the gateways of the networks with the file names `names`, and on no others. A failure is only logged,
     /// because most containers do not need these sockets.
-    pub(crate) fn update(&mut self, names: &[String], inherited: &mut Inherited) {
+    pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut wanted = NetworksByGateway::new();
         let mut clients = GatewayClients::new();
         for name in names {
@@ -91,7 +91,7 @@ impl Gateways {
 
     /// Opens the sockets of the `wanted` gateways, and closes all others. If a port is in use, the next update tries
     /// again.
-    fn update_listeners(&mut self, wanted: &NetworksByGateway, inherited: &mut Inherited) {
+    fn update_listeners(&mut self, wanted: &NetworksByGateway, inherited: &mut InheritedSockets) {
         let port = if self.redirection.is_some() { REDIRECTED_PORT } else { PORT };
         self.listeners.retain(|gateway, _| wanted.contains_key(gateway));
         for (&gateway, names) in wanted {

@@ -19,7 +19,7 @@
 //! | `upstream` | the upstream servers, and the exchange with one of them |
 //! | `forward` | when to query each upstream server, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
-//! | `handover` | takes over the sockets of the resolver that ran before an upgrade |
+//! | `inherited_sockets` | takes over the sockets of the resolver that ran before an upgrade |
 //! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
 
 #![forbid(unsafe_code)]
@@ -30,7 +30,7 @@ mod forward;
 pub mod fuzz;
 mod gateways;
 mod handler;
-mod handover;
+mod inherited_sockets;
 mod limit;
 mod listener;
 mod lookup;
@@ -55,7 +55,7 @@ use system::wait::wait_until;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
 const MOST_FILES: rlim_t = 1 << 20;
@@ -104,7 +104,7 @@ fn run() -> io::Result<()> {
     let directory = Directory::unlocked();
     directory.create()?;
     descriptors.extend(upgrade::replace_22bfaad(&directory)?);
-    let mut inherited = Inherited::new(descriptors);
+    let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {
         Some(file) => file,
         None => File::open(directory.path())?,

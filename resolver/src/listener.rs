@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::handler::{Handler, Reply};
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::message::Transport;
 
 /// The port to which queries are redirected, so that another DNS server can still bind `0.0.0.0:53`. IANA has reserved
@@ -61,7 +61,7 @@ impl Listener {
 
 impl Sockets {
     /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
-    pub(crate) fn bind(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Self> {
+    pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,

@@ -11,7 +11,7 @@ use model::{Change, Kernel, KernelError, LinkName, Netns, Route};
 use netfilter::{DnsMethod, DnsRedirection, DnsTargets};
 use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{REDIRECTED_PORT, Sockets};
 use crate::upstream::PORT;
 
@@ -82,7 +82,7 @@ impl Redirection {
         &self,
         path: &str,
         previous: Option<(&Self, &OpenSockets)>,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedSockets,
     ) -> Result<Installed, String> {
         if self.is_beside_other_resolver {
             add_route(path)?;
@@ -116,7 +116,7 @@ impl Redirection {
         &self,
         open: &OpenSockets,
         preferred: DnsMethod,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedSockets,
     ) -> io::Result<Installed> {
         let mut opened = BTreeMap::new();
         let mut bind = |address: SocketAddr| -> io::Result<()> {
@@ -260,7 +260,7 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 ///
 /// The evidence is an unconnected UDP socket with that address. If cnm's rules already redirect 127.0.0.11, such a
 /// socket belongs to a client, and is ignored.
-pub(crate) fn has_other_resolver(inherited: &Inherited) -> bool {
+pub(crate) fn has_other_resolver(inherited: &InheritedSockets) -> bool {
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
     let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();

@@ -12,7 +12,7 @@ use dns::{Directory, SandboxFile};
 
 use crate::gateways::Gateways;
 use crate::handler::{Handler, Place};
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{Networks, Version};
 use crate::redirection::{Installed, RESOLVER, Redirection, has_other_resolver, in_sandbox};
@@ -33,7 +33,7 @@ pub(crate) struct Sandboxes {
     open: HashMap<u64, OpenSandbox>,
     gateways: Gateways,
     /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
-    inherited: Inherited,
+    inherited: InheritedSockets,
     /// The versions of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
     caught_up: Option<[Version; 2]>,
 }
@@ -57,7 +57,7 @@ struct OpenSandbox {
 }
 
 impl Sandboxes {
-    pub(crate) fn new(directory: Directory, inherited: Inherited) -> Self {
+    pub(crate) fn new(directory: Directory, inherited: InheritedSockets) -> Self {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
         let upstream = Rc::default();
         let gateways = Gateways::new(&networks, &upstream);
@@ -105,7 +105,7 @@ impl Sandboxes {
         let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_open(tag))).cloned().collect();
         let failed = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
-        self.inherited = Inherited::default();
+        self.inherited = InheritedSockets::default();
         failed
     }
 
@@ -259,7 +259,7 @@ impl OpenSandbox {
         path: &str,
         redirection: Redirection,
         handler: Rc<Handler>,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedSockets,
     ) -> Result<Self, String> {
         let installed = redirection.install(path, None, inherited)?;
         let mut open = Self {

@@ -18,7 +18,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::handler::Handler;
-use crate::handover::Inherited;
+use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Sockets;
 use crate::redirection::delete_rules;
 use crate::upstream::PORT;
@@ -49,7 +49,7 @@ fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
 }
 
 /// Responds to the queries that are queued in 0.1.0's sockets on port 53 of a gateway, and then closes these sockets.
-pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut Inherited, handler: impl FnOnce() -> Rc<Handler>) {
+pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, handler: impl FnOnce() -> Rc<Handler>) {
     let address = (gateway, PORT).into();
     if inherited.has_socket_at(address) {
         let listener = Sockets::bind(address, inherited).and_then(|sockets| sockets.listen(handler()));

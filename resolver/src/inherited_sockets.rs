@@ -12,14 +12,14 @@ use nix::sys::socket::{SockType, getsockopt, sockopt};
 /// The open files of the previous resolver. Sockets are listed by the inode of their network namespace and their
 /// address.
 #[derive(Debug, Default)]
-pub(crate) struct Inherited {
+pub(crate) struct InheritedSockets {
     /// The open DNS directory, on which the previous resolver held its flock(2).
     pub(crate) lock: Option<File>,
     udp: HashMap<(u64, SocketAddr), UdpSocket>,
     tcp: HashMap<(u64, SocketAddr), TcpListener>,
 }
 
-impl Inherited {
+impl InheritedSockets {
     /// Indexes the previous resolver's lock and sockets, and closes its other descriptors.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
