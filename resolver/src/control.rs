@@ -58,7 +58,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             accepted = listener.accept() => accepted,
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
-                upgrade::downgrade_if_22bfaad(&binary, sandboxes.paths())?;
+                upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
                 return Err(binary.execute(&descriptors));
             }

@@ -103,7 +103,7 @@ fn run() -> io::Result<()> {
 
     let directory = Directory::unlocked();
     directory.create()?;
-    descriptors.extend(upgrade::replace_22bfaad(&directory)?);
+    descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {
         Some(file) => file,

@@ -32,8 +32,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the old resolver does not exit.
-pub(crate) fn replace_22bfaad(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
-    let Some(process) = find_22bfaad(directory) else { return Ok(Vec::new()) };
+pub(crate) fn replace_0_1_0(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
+    let Some(process) = find_0_1_0(directory) else { return Ok(Vec::new()) };
     let numbers = file_names(&process.path("fd")).unwrap_or_default();
     // Copying descriptors needs ptrace permission. Without it, the new resolver binds new sockets.
     let descriptors = numbers.iter().filter_map(|number| process.descriptor(number.parse().ok()?).ok()).collect();
@@ -41,7 +41,7 @@ pub(crate) fn replace_22bfaad(directory: &Directory) -> io::Result<Vec<OwnedFd>>
     Ok(descriptors)
 }
 
-fn find_22bfaad(directory: &Directory) -> Option<RunningProcess> {
+fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
     let stream = UnixStream::connect(directory.socket()).ok()?;
     let process = RunningProcess::open(socket::peer(&stream)?, &[]);
     let response = socket::ask(&stream, "version", Framing::Shutdown, RESPONSE_TIMEOUT).ok()?;
@@ -65,7 +65,7 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, h
 ///
 /// 0.1.0 listens on port 53 of the gateways and cannot use stateless rules, so the gateway rules and the stateless
 /// rules are deleted first. It inherits no sockets: it cannot reuse them, and they would occupy its ports.
-pub(crate) fn downgrade_if_22bfaad(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {
+pub(crate) fn downgrade_if_0_1_0(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {
     if !binary.version.starts_with("cnm-resolver 0.1.0:") {
         return Ok(());
     }

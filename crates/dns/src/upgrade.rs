@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_1d1cf5d_are_taken_over() {
+    fn files_of_0_1_0_beta_are_taken_over() {
         in_new_directory(|directory| {
             directory.take_over_remote().unwrap();
             let old = directory.path().join("remote");

@@ -149,9 +149,9 @@ mod tests {
     use super::*;
 
     // The released daemons have written these files.
-    const BOUND_22BFAAD: &str = include_str!("../tests/golden/22bfaad/bound.json");
-    const BOUND_A10C115D: &str = include_str!("../tests/golden/a10c115d/bound.json");
-    const ENDED_A10C115D: &str = include_str!("../tests/golden/a10c115d/ended.json");
+    const BOUND_0_1_0: &str = include_str!("../tests/golden/0.1.0/bound.json");
+    const BOUND_0_2_0: &str = include_str!("../tests/golden/0.2.0/bound.json");
+    const ENDED_0_2_0: &str = include_str!("../tests/golden/0.2.0/ended.json");
 
     /// Returns the file's content with the value of `key` replaced by `number`.
     fn with_number(file: &str, key: &str, number: i64) -> String {
@@ -162,12 +162,12 @@ mod tests {
 
     /// Returns a lease file of 0.1.0, whose one-hour lease began at `since`.
     fn released_file(since: i64) -> String {
-        with_number(BOUND_22BFAAD, "since", since)
+        with_number(BOUND_0_1_0, "since", since)
     }
 
     #[test]
-    fn files_of_a10c115d_are_written_as_they_were_read() {
-        for file in [BOUND_A10C115D, ENDED_A10C115D] {
+    fn files_of_0_2_0_are_written_as_they_were_read() {
+        for file in [BOUND_0_2_0, ENDED_0_2_0] {
             let file = with_number(file, "sinceBoot", 1);
             let written = Lease::parse(file.as_bytes()).unwrap().to_json().unwrap();
             assert_eq!(with_number(&written, "since", 0), with_number(&file, "since", 0));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_22bfaad_is_read_with_its_time_of_day() {
+    fn a_file_of_0_1_0_is_read_with_its_time_of_day() {
         let started_before = |seconds| Lease::parse(released_file(boot_time() + now() - seconds).as_bytes()).unwrap();
         let lease = started_before(3000);
         assert!(lease.is_valid() && lease.renewal() < now() && lease.link.is_none(), "{lease:?}");

@@ -94,15 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_a10c115d_are_written_as_they_were_read() {
-        for line in include_str!("../tests/golden/a10c115d/requests.jsonl").lines() {
+    fn requests_of_0_2_0_are_written_as_they_were_read() {
+        for line in include_str!("../tests/golden/0.2.0/requests.jsonl").lines() {
             assert_eq!(write_again(line), line);
         }
     }
 
     #[test]
-    fn requests_of_22bfaad_lack_only_the_priority() {
-        for line in include_str!("../tests/golden/22bfaad/requests.jsonl").lines() {
+    fn requests_of_0_1_0_lack_only_the_priority() {
+        for line in include_str!("../tests/golden/0.1.0/requests.jsonl").lines() {
             assert_eq!(write_again(line).replace(r#","priority":0"#, ""), line);
         }
     }
