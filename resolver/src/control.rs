@@ -25,9 +25,9 @@ use crate::sandboxes::Sandboxes;
 use crate::upgrade;
 
 /// How long a plugin may need to send its request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest request, in bytes.
-const LONGEST: u64 = 1024;
+const MAX_REQUEST: u64 = 1024;
 /// The minimum time between two reactions to mount changes. Starting one container changes many mounts.
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
@@ -70,7 +70,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         };
         // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the plugin
         // reports a missing response.
-        let _ = timeout(REQUEST_LIMIT, handle_request(stream, &sandboxes)).await;
+        let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &sandboxes)).await;
     }
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
@@ -79,7 +79,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 /// Reads one request from the control socket, executes it, and responds with `ok` or an error message.
 async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
-    (&mut stream).take(LONGEST).read_to_string(&mut request).await?;
+    (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
     let peer = stream.peer_cred()?.pid();
     let problem = match request.trim().split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),

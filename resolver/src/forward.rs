@@ -22,10 +22,10 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 const NEXT_SERVER: Duration = Duration::from_secs(1);
 /// How long an upstream server may be unresponsive before NXDOMAIN from a later server in the list is accepted. The
 /// earlier server may belong to a VPN, and know more names. Docker waits equally long.
-const PATIENCE: Duration = Duration::from_secs(4);
+const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
 /// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
 /// The server may have failed only for another name.
-const MIN_PATIENCE: Duration = Duration::from_millis(100);
+const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
 pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
@@ -90,7 +90,7 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
         let deadline = if asks_next {
             pending.iter().map(|server| server.silent_since + NEXT_SERVER).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {
-            pending.iter().filter(|server| server.attempt.rank < *rank).map(Pending::end_of_patience).max()
+            pending.iter().filter(|server| server.attempt.rank < *rank).map(Pending::fallback_deadline).max()
         } else {
             pending.iter().map(|server| server.sent + TIMEOUT).max()
         };
@@ -153,8 +153,8 @@ impl Pending {
     }
 
     /// Returns until when this server is waited for, if another server has only sent NXDOMAIN or an error.
-    fn end_of_patience(&self) -> Instant {
-        (self.silent_since + PATIENCE).max(self.sent + MIN_PATIENCE)
+    fn fallback_deadline(&self) -> Instant {
+        (self.silent_since + PREFERRED_SERVER_WAIT).max(self.sent + MIN_PREFERRED_SERVER_WAIT)
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::forward::{Attempt, Health, TIMEOUT, forward};
 use crate::lookup::{Lookup, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
-use crate::network::Network;
+use crate::network::NetworkIndex;
 
 /// A query for the address of `web`.
 const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
@@ -22,8 +22,8 @@ const SERVERS: usize = 3;
 
 thread_local! {
     /// A network with an alias that has a dot, and a name whose addresses do not fit into a datagram.
-    static NETWORK: Rc<Network> = {
-        let mut network = Network::new("shop");
+    static NETWORK: Rc<NetworkIndex> = {
+        let mut network = NetworkIndex::new("shop");
         network.domain = Some("lan".to_owned());
         let remote = (0..100).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} a\n"));
         network.replace_containers("", &("c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>()));
@@ -109,14 +109,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_message_is_too_strange(random in vec(any::<u8>(), 0..80), at in 0..QUERY.len(), byte in any::<u8>()) {
+        fn arbitrary_client_messages_are_handled(random in vec(any::<u8>(), 0..80), at in 0..QUERY.len(), byte in any::<u8>()) {
             let mut changed = [QUERY, &random].concat();
             changed[at] = byte;
             [&random, &changed, &changed[..at]].into_iter().for_each(handle_message);
         }
 
         #[test]
-        fn no_server_is_too_strange(input in vec(any::<u8>(), 0..2000)) {
+        fn arbitrary_upstream_responses_are_handled(input in vec(any::<u8>(), 0..2000)) {
             forward_queries(&input);
         }
     }

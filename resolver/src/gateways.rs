@@ -12,7 +12,7 @@ use std::rc::Rc;
 use netfilter::{GatewayClients, GatewayRedirection};
 use system::log;
 
-use crate::handler::{Handler, Place};
+use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{Listener, REDIRECTED_PORT, Sockets};
 use crate::networks::Networks;
@@ -106,7 +106,7 @@ impl Gateways {
     }
 
     fn handler(&self, names: &[String]) -> Rc<Handler> {
-        Handler::new(Place::Gateway, names.to_vec(), &self.networks, &self.upstream)
+        Handler::new(SocketLocation::Gateway, names.to_vec(), &self.networks, &self.upstream)
     }
 
     /// Fails if the rules that redirect queries to the gateways' sockets are incomplete.

@@ -10,7 +10,7 @@ use crate::forward::{Attempt, forward};
 use crate::limit::{Client, Limit, Permit};
 use crate::lookup::{Lookup, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
-use crate::network::Network;
+use crate::network::NetworkIndex;
 use crate::networks::Networks;
 use crate::upstream::{HealthByServer, Origin, PORT, Upstream};
 
@@ -21,7 +21,7 @@ const MAX_CONNECTIONS: usize = 100;
 
 /// Where the sockets of a handler are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum SocketLocation {
     /// In the network namespace of one container.
     Sandbox,
     /// At a gateway address on the host. The source address of a query identifies the container.
@@ -31,7 +31,7 @@ pub(crate) enum Place {
 /// Handles the queries that arrive at the sockets of one sandbox or one gateway.
 #[derive(Debug)]
 pub(crate) struct Handler {
-    place: Place,
+    place: SocketLocation,
     /// The file names of the networks whose container names this handler resolves.
     network_names: RefCell<Vec<String>>,
     networks: Rc<Networks>,
@@ -63,7 +63,12 @@ pub(crate) struct Forwarding {
 }
 
 impl Handler {
-    pub(crate) fn new(place: Place, names: Vec<String>, networks: &Rc<Networks>, upstream: &Rc<Upstream>) -> Rc<Self> {
+    pub(crate) fn new(
+        place: SocketLocation,
+        names: Vec<String>,
+        networks: &Rc<Networks>,
+        upstream: &Rc<Upstream>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             place,
             network_names: RefCell::new(names),
@@ -89,12 +94,12 @@ impl Handler {
 
     /// Returns the networks whose names a client may resolve, or `None` if the client must be ignored. A gateway serves
     /// only the containers of its networks, and the host.
-    fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<Network>>> {
+    fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<NetworkIndex>>> {
         let mut networks = self.networks.get_all(&self.network_names.borrow());
-        if self.place == Place::Sandbox {
+        if self.place == SocketLocation::Sandbox {
             return Some(networks);
         }
-        let is_member = |network: &Rc<Network>| network.has_container_at(peer.ip());
+        let is_member = |network: &Rc<NetworkIndex>| network.has_container_at(peer.ip());
         if networks.iter().any(is_member) {
             networks.retain(is_member);
             return Some(networks);
@@ -104,7 +109,7 @@ impl Handler {
     }
 
     fn client(&self, peer: SocketAddr) -> Client {
-        (self.place == Place::Gateway).then(|| peer.ip())
+        (self.place == SocketLocation::Gateway).then(|| peer.ip())
     }
 
     /// Decides how to respond to a DNS message. `listening` identifies the network namespace in which the message
@@ -150,9 +155,10 @@ impl Handler {
     /// Many configurations name the gateway as their DNS server, although only this resolver listens on it. Such a
     /// query goes to the host's upstream servers, except for the host's own non-loopback addresses, which could loop
     /// again.
-    fn reply_to_own_query(&self, query: Query, networks: &[Rc<Network>]) -> Reply {
-        let uses_gateway_as_upstream = |network: &Rc<Network>| !network.internal && network.forwards_only_to_gateways();
-        if self.place == Place::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
+    fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
+        let uses_gateway_as_upstream =
+            |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
+        if self.place == SocketLocation::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
 
@@ -174,10 +180,10 @@ impl Handler {
     /// If all networks of a container are internal, its queries must not leave through the host. The configured servers
     /// are then queried only from the sandbox, which reaches no more than the container does. The exception is a server
     /// at the network's gateway.
-    fn attempts(&self, query: &Rc<Query>, networks: &[Rc<Network>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
-        let is_confined = networks.iter().all(|network| network.internal);
+    fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
+        let is_internal_only = networks.iter().all(|network| network.internal);
         let with_servers =
-            networks.iter().find(|network| network.internal == is_confined && !network.forward.is_empty());
+            networks.iter().find(|network| network.internal == is_internal_only && !network.forward.is_empty());
         let servers = match with_servers {
             Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, PORT)).collect(),
             None => self.upstream.host_servers(),
@@ -191,16 +197,16 @@ impl Handler {
             // Query a server on this host from the host's namespace: a macvlan container cannot reach its host, and the
             // sandbox redirects queries for a gateway back to this resolver.
             let is_gateway = with_servers.is_some_and(|network| network.servers.contains(&server.ip()));
-            let is_host = || is_gateway || !is_confined && linux::is_own_address(server.ip()) == Ok(true);
-            if with_servers.is_some() && self.place == Place::Sandbox && !is_host() {
+            let is_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
+            if with_servers.is_some() && self.place == SocketLocation::Sandbox && !is_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening.clone()), Rc::clone(&health)));
                 // Fall back to the host's namespace: the sandbox may be unable to reach the server, for example without
                 // masquerading.
-                if !is_confined && !health.is_reachable.get() {
-                    fallbacks.push(attempt(Origin::HostInstead(health), self.upstream.health.get(server)));
+                if !is_internal_only && !health.is_reachable.get() {
+                    fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
                 }
-            } else if !is_confined || is_gateway {
+            } else if !is_internal_only || is_gateway {
                 attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
             }
         }

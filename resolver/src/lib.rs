@@ -58,7 +58,7 @@ use tokio::task::LocalSet;
 use crate::inherited_sockets::InheritedSockets;
 
 /// The greatest number of open files that Linux permits by default (`fs.nr_open`).
-const MOST_FILES: rlim_t = 1 << 20;
+const MAX_OPEN_FILES: rlim_t = 1 << 20;
 /// How long to wait for another resolver process to exit and release its lock.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the resolver's lock is polled, because flock(2) has no timeout.
@@ -98,7 +98,7 @@ fn run() -> io::Result<()> {
     // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. Root in a user namespace
     // cannot exceed the hard limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, MOST_FILES, MOST_FILES)
+    setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
 
     let directory = Directory::unlocked();

@@ -22,7 +22,7 @@ pub(crate) const REDIRECTED_PORT: u16 = 253;
 /// The longest query that is received by UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a query.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a socket error, so that a permanent error does not cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -149,9 +149,9 @@ async fn serve_connection(
     handler: &Handler,
 ) -> io::Result<()> {
     loop {
-        let length = timeout(IDLE, stream.read_u16()).await??;
+        let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         let mut query = vec![0; length.into()];
-        timeout(IDLE, stream.read_exact(&mut query)).await??;
+        timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
 
         let response = match handler.reply(&query, Transport::Tcp, peer, listening) {
             Reply::Nothing => return Ok(()),
@@ -159,6 +159,6 @@ async fn serve_connection(
             Reply::Forward(forwarding) => forwarding.response().await,
         };
         let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-        timeout(IDLE, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;
+        timeout(IDLE_TIMEOUT, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use rand::seq::SliceRandom;
 
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
-use crate::network::{Address, Network};
+use crate::network::{Address, NetworkIndex};
 
 /// The result of looking up a query among the names of containers.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) enum Lookup {
 }
 
 /// Looks up a query in the networks of a container. The first network that has the name decides.
-pub(crate) fn look_up(query: &Query, networks: &[Rc<Network>]) -> Lookup {
+pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
     if !query.is_standard() {
         return Lookup::Unknown;
     }
@@ -60,7 +60,7 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
     let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
     let mut addresses = addresses.iter().filter(is_wanted).peekable();
     let mut records = Vec::new();
-    while records.len() < query.too_many_addresses()
+    while records.len() < query.address_limit()
         && let Some(nearest) = addresses.next()
     {
         let mut ips = vec![nearest.ip];
@@ -70,7 +70,7 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
         ips.sort_unstable();
         ips.dedup();
 
-        let (chosen, _) = ips.partial_shuffle(&mut rand::rng(), query.too_many_addresses());
+        let (chosen, _) = ips.partial_shuffle(&mut rand::rng(), query.address_limit());
         records.extend(chosen.iter().copied().map(Record::Address));
     }
     records

@@ -187,7 +187,7 @@ impl Query {
 
     /// Returns how many addresses are worth collecting. The number is slightly more than fit into the response, so that
     /// a longer list still sets the TC bit.
-    pub(crate) fn too_many_addresses(&self) -> usize {
+    pub(crate) fn address_limit(&self) -> usize {
         self.max_response() / (RECORD + 4)
     }
 

@@ -14,7 +14,7 @@ const SAME_DISTANCE: Duration = Duration::from_millis(2);
 
 /// What the resolver knows about a network.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Network {
+pub(crate) struct NetworkIndex {
     /// The network's name, in lower case.
     pub(crate) name: String,
     /// Whether the network is internal, so that the host does not forward its containers' queries.
@@ -64,7 +64,7 @@ enum Change {
     Remove,
 }
 
-impl Network {
+impl NetworkIndex {
     /// Creates a network without containers.
     pub(crate) fn new(name: &str) -> Self {
         Self { name: name.to_ascii_lowercase(), ..Self::default() }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn names_are_found_with_and_without_the_network() {
-        let mut network = Network::new("Shop");
+        let mut network = NetworkIndex::new("Shop");
         network.replace_containers("", LINES);
         for name in ["db", "db.shop", "c0ffee"] {
             assert_eq!(network.resolve(name).map(<[_]>::len), Some(2), "{name}");
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn an_address_has_a_name_in_a_network_whose_name_is_too_long_for_dns() {
-        let mut network = Network::new(&"n".repeat(64));
+        let mut network = NetworkIndex::new(&"n".repeat(64));
         network.replace_containers("", LINES);
         assert_eq!(network.name_of([10, 1, 0, 2].into()), Some("web"));
     }
@@ -207,12 +207,12 @@ mod tests {
         fn changes_give_the_same_index_as_reading_all_files(
             changes in proptest::collection::vec((0usize..3, "(@?[ab] 10\\.0\\.0\\.[12]  [xy](,[xyz]){0,2}\n){0,3}"), 0..12),
         ) {
-            let (mut files, mut changed) = ([const { String::new() }; 3], Network::new("web"));
+            let (mut files, mut changed) = ([const { String::new() }; 3], NetworkIndex::new("web"));
             for (file, text) in changes {
                 changed.replace_containers(&files[file], &text);
                 files[file] = text;
             }
-            let mut read = Network::new("web");
+            let mut read = NetworkIndex::new("web");
             files.iter().for_each(|text| read.replace_containers("", text));
             prop_assert_eq!((changed.names, changed.reverse), (read.names, read.reverse));
         }

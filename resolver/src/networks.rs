@@ -14,10 +14,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dns::{Directory, NetworkFile};
 
-use crate::network::Network;
+use crate::network::NetworkIndex;
 
 /// Two changes of a file within this time can get the same modification time.
-const TIME_STAMP: Duration = Duration::from_millis(20);
+const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
 /// The pause after a refresh is this multiple of its duration, so that refreshing takes at most 4 % of the time.
 const PAUSE_FACTOR: u32 = 24;
 /// The bounds of the pause between two refreshes of a network.
@@ -26,7 +26,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The metadata by which a change or replacement of a file or directory is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Version {
+pub(crate) struct FileVersion {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
@@ -35,7 +35,7 @@ pub(crate) struct Version {
     is_recent: bool,
 }
 
-impl Version {
+impl FileVersion {
     /// Returns the version of the file at a path. `None` if it does not exist.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().as_ref().map(Self::new)
@@ -48,7 +48,7 @@ impl Version {
 
     fn new(metadata: &Metadata) -> Self {
         let modified = metadata.modified().ok();
-        let is_recent = modified.and_then(|time| time.elapsed().ok()).is_some_and(|age| age < TIME_STAMP);
+        let is_recent = modified.and_then(|time| time.elapsed().ok()).is_some_and(|age| age < MTIME_GRANULARITY);
         Self { inode: metadata.ino(), size: metadata.len(), modified, is_recent }
     }
 }
@@ -56,18 +56,18 @@ impl Version {
 /// The container lines of one file, as they were when the network's index was last updated.
 #[derive(Debug, Default)]
 struct IndexedFile {
-    version: Option<Version>,
+    version: Option<FileVersion>,
     lines: String,
 }
 
 /// A network and the files from which it was read.
 #[derive(Debug)]
 struct WatchedNetwork {
-    network: Rc<Network>,
+    network: Rc<NetworkIndex>,
     /// The file with the settings and the containers of this host.
     local: IndexedFile,
     /// The version of the directory with the files of other hosts.
-    hosts_version: Option<Version>,
+    hosts_version: Option<FileVersion>,
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `None` if a plugin has reported a
     /// change.
@@ -97,7 +97,7 @@ impl Networks {
     }
 
     /// Returns the network with this file name. `None` if it has no containers on this host.
-    pub(crate) fn get(&self, name: &str) -> Option<Rc<Network>> {
+    pub(crate) fn get(&self, name: &str) -> Option<Rc<NetworkIndex>> {
         let mut by_name = self.watched.borrow_mut();
         let start = Instant::now();
         if let Some(watched) = by_name.get(name).filter(|watched| watched.fresh_until.is_some_and(|end| start < end)) {
@@ -117,8 +117,8 @@ impl Networks {
 
     /// Returns the networks with these file names in search order. As in Docker, they are sorted by name, with internal
     /// networks last.
-    pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<Network>> {
-        let mut networks: Vec<Rc<Network>> = names.iter().filter_map(|name| self.get(name)).collect();
+    pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<NetworkIndex>> {
+        let mut networks: Vec<Rc<NetworkIndex>> = names.iter().filter_map(|name| self.get(name)).collect();
         networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
         networks
     }
@@ -126,7 +126,7 @@ impl Networks {
 
 impl WatchedNetwork {
     fn new(name: &str) -> Self {
-        let network = Rc::new(Network::new(name));
+        let network = Rc::new(NetworkIndex::new(name));
         let local = IndexedFile::default();
         Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
     }
@@ -134,10 +134,10 @@ impl WatchedNetwork {
     /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
         let [regular_path, internal_path] = directory.network_paths(name);
-        let regular_version = Version::of(&regular_path);
+        let regular_version = FileVersion::of(&regular_path);
         let internal = regular_version.is_none();
         let path = if internal { internal_path } else { regular_path };
-        let version = regular_version.or_else(|| Version::of(&path))?;
+        let version = regular_version.or_else(|| FileVersion::of(&path))?;
 
         // After a plugin's request, always reread a recent file: it may have changed without a new modification time.
         let may_be_hidden = version.is_recent && self.fresh_until.is_none();
@@ -163,7 +163,7 @@ impl WatchedNetwork {
     /// Reloads the changed files of remote hosts. They are replaced by rename(2), so nothing has changed if the
     /// directory's version is the same.
     fn refresh_hosts(&mut self, directory: &Path) {
-        let version = Version::of(directory);
+        let version = FileVersion::of(directory);
         if version == self.hosts_version {
             return;
         }
@@ -176,7 +176,7 @@ impl WatchedNetwork {
             let name = entry.file_name();
             // A file that is replaced during the listing can be listed twice.
             let mut file = deleted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
-            file.refresh(entry.metadata().ok().as_ref().map(Version::new), || entry.path(), network);
+            file.refresh(entry.metadata().ok().as_ref().map(FileVersion::new), || entry.path(), network);
             self.hosts.insert(name, file);
         }
 
@@ -184,7 +184,7 @@ impl WatchedNetwork {
         // gone.
         for (name, mut file) in deleted {
             let path = directory.join(&name);
-            file.refresh(Version::of(&path), || path, network);
+            file.refresh(FileVersion::of(&path), || path, network);
             if file.version.is_some() {
                 self.hosts.insert(name, file);
             }
@@ -194,7 +194,7 @@ impl WatchedNetwork {
 
 impl IndexedFile {
     /// Reads the file if it has another version, and updates the index. A deleted file has no lines.
-    fn refresh(&mut self, version: Option<Version>, path: impl FnOnce() -> PathBuf, network: &mut Network) {
+    fn refresh(&mut self, version: Option<FileVersion>, path: impl FnOnce() -> PathBuf, network: &mut NetworkIndex) {
         if version != self.version {
             let lines = fs::read_to_string(path()).unwrap_or_default();
             network.replace_containers(&self.lines, &lines);

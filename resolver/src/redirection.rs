@@ -30,7 +30,7 @@ const LOOPBACK: u32 = 1;
 #[derive(Debug)]
 pub(crate) struct Redirection {
     /// Whether another DNS server, such as Docker's, uses 127.0.0.11 in the sandbox.
-    pub(crate) is_beside_other_resolver: bool,
+    pub(crate) has_foreign_resolver: bool,
     /// The host's addresses in the networks of the sandbox.
     pub(crate) gateways: BTreeSet<IpAddr>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Installed {
 
 impl Redirection {
     fn resolver(&self) -> IpAddr {
-        if self.is_beside_other_resolver { SECOND_RESOLVER } else { RESOLVER }.into()
+        if self.has_foreign_resolver { SECOND_RESOLVER } else { RESOLVER }.into()
     }
 
     fn addresses(&self) -> BTreeSet<IpAddr> {
@@ -84,7 +84,7 @@ impl Redirection {
         previous: Option<(&Self, &OpenSockets)>,
         inherited: &mut InheritedSockets,
     ) -> Result<Installed, String> {
-        if self.is_beside_other_resolver {
+        if self.has_foreign_resolver {
             add_route(path)?;
         }
         let sandbox = open(path)?;
@@ -103,8 +103,8 @@ impl Redirection {
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER} in {path}: {error}"))?;
 
         let had_route =
-            self.is_beside_other_resolver || previous.is_some_and(|(previous, _)| previous.is_beside_other_resolver);
-        if had_route && !(self.is_beside_other_resolver && installed.is_redirected) {
+            self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
+        if had_route && !(self.has_foreign_resolver && installed.is_redirected) {
             delete_route(path)?;
         }
         Ok(installed)
@@ -143,7 +143,7 @@ impl Redirection {
             Ok(targets) => targets.values().copied().collect(),
             // Redirection has worked in this sandbox before, so treat the error as temporary.
             Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
-            Err(_) if self.is_beside_other_resolver => BTreeSet::new(),
+            Err(_) if self.has_foreign_resolver => BTreeSet::new(),
             // Minimal kernels cannot redirect packets, so bind port 53. A DNS server in the container then cannot bind
             // `0.0.0.0:53`.
             Err(_) => {
@@ -183,7 +183,7 @@ impl Redirection {
     /// Deletes the redirection rules and the route from the sandbox at `path`.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
         delete_rules(path, |_| true)?;
-        if self.is_beside_other_resolver { delete_route(path) } else { Ok(()) }
+        if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
     /// Whether the sandbox at `path` still has the redirection rules, and the route if it needs one.
@@ -196,7 +196,7 @@ impl Redirection {
         };
         let exists = in_sandbox(path, || {
             let has_rules = DnsRedirection::open()?.exists(&self.addresses());
-            has_rules.map(|has_rules| has_rules && (!self.is_beside_other_resolver || has_route()))
+            has_rules.map(|has_rules| has_rules && (!self.has_foreign_resolver || has_route()))
         });
         exists?.map_err(|error| error.to_string())
     }
@@ -260,7 +260,7 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 ///
 /// The evidence is an unconnected UDP socket with that address. If cnm's rules already redirect 127.0.0.11, such a
 /// socket belongs to a client, and is ignored.
-pub(crate) fn has_other_resolver(inherited: &InheritedSockets) -> bool {
+pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
     let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();

@@ -11,16 +11,16 @@ use std::rc::Rc;
 use dns::{Directory, SandboxFile};
 
 use crate::gateways::Gateways;
-use crate::handler::{Handler, Place};
+use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
-use crate::networks::{Networks, Version};
-use crate::redirection::{Installed, RESOLVER, Redirection, has_other_resolver, in_sandbox};
+use crate::networks::{FileVersion, Networks};
+use crate::redirection::{Installed, RESOLVER, Redirection, detect_foreign_resolver, in_sandbox};
 use crate::upstream::Upstream;
 
 /// After this many consecutive scans without a process, a sandbox's sockets are closed. A runtime may need some time
 /// between creating the network namespace and starting the container.
-const ABANDONED: u32 = 6;
+const MAX_ABANDONED_SCANS: u32 = 6;
 
 /// The resolver's sockets in all sandboxes and at all gateways.
 pub(crate) struct Sandboxes {
@@ -35,7 +35,7 @@ pub(crate) struct Sandboxes {
     /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
     inherited: InheritedSockets,
     /// The versions of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
-    caught_up: Option<[Version; 2]>,
+    caught_up: Option<[FileVersion; 2]>,
 }
 
 /// A sandbox in which queries are answered.
@@ -82,7 +82,7 @@ impl Sandboxes {
     /// Calls [`Self::update_all`] if a file has changed since the last call. This must be cheap, because GC sends one
     /// `catch-up` request per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
-        let settled = |path: PathBuf| Version::of(&path).filter(|version| version.is_settled());
+        let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
         let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
         if versions.is_some() && versions == self.caught_up {
             return Vec::new();
@@ -158,7 +158,7 @@ impl Sandboxes {
             // The sandbox has lost its last attachment. Delete its rules if the namespace still exists.
             if let Some(closed) = self.open.remove(&file.inode)
                 && closed.is_redirected
-                && let Some(path) = find(file, peer)
+                && let Some(path) = find_netns_path(file, peer)
             {
                 drop(closed.listeners);
                 closed.redirection.remove(&path)?;
@@ -166,10 +166,10 @@ impl Sandboxes {
             return Ok(());
         }
 
-        let path =
-            find(file, peer).ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
+        let path = find_netns_path(file, peer)
+            .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         let redirection = Redirection {
-            is_beside_other_resolver: self.is_beside_other_resolver(file, &path)?,
+            has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
         };
         // A sandbox without sockets is set up from scratch below, because the other DNS server may have exited.
@@ -185,7 +185,7 @@ impl Sandboxes {
             open.redirection = redirection;
             return Ok(());
         }
-        let handler = Handler::new(Place::Sandbox, networks, &self.networks, &self.upstream);
+        let handler = Handler::new(SocketLocation::Sandbox, networks, &self.networks, &self.upstream);
         let open = OpenSandbox::open(file, &path, redirection, handler, &mut self.inherited)?;
         self.open.insert(file.inode, open);
         Ok(())
@@ -193,14 +193,14 @@ impl Sandboxes {
 
     /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. The sandbox file's flag comes first, because
     /// Docker's DNS server may start after the plugins.
-    fn is_beside_other_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
+    fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
         }
-        if self.open.get(&file.inode).is_some_and(|open| !open.redirection.is_beside_other_resolver) {
+        if self.open.get(&file.inode).is_some_and(|open| !open.redirection.has_foreign_resolver) {
             return Ok(false);
         }
-        in_sandbox(path, || has_other_resolver(&self.inherited))
+        in_sandbox(path, || detect_foreign_resolver(&self.inherited))
     }
 
     fn update_gateways(&mut self) {
@@ -213,9 +213,9 @@ impl Sandboxes {
         let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
         let open = self.open.get(&file.inode);
         let open = open.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
-        let path =
-            find(file, peer).ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
-        if open.redirection.is_beside_other_resolver && !self.is_beside_other_resolver(file, &path)? {
+        let path = find_netns_path(file, peer)
+            .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
+        if open.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
             return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
         }
 
@@ -232,7 +232,7 @@ impl Sandboxes {
 
     /// Returns the paths of the network namespaces that have sockets.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
-        self.open.values().filter_map(|open| find(&open.file, None))
+        self.open.values().filter_map(|open| find_netns_path(&open.file, None))
     }
 
     /// Closes the sockets in network namespaces whose path is gone. The sockets would otherwise keep these namespaces
@@ -247,9 +247,9 @@ impl Sandboxes {
         self.close_deleted();
         let unseen = self.open.values_mut().filter(|open| !open.is_visible);
         for open in unseen {
-            open.abandoned = if find(&open.file, None).is_some() { 0 } else { open.abandoned + 1 };
+            open.abandoned = if find_netns_path(&open.file, None).is_some() { 0 } else { open.abandoned + 1 };
         }
-        self.open.retain(|_, open| open.abandoned < ABANDONED);
+        self.open.retain(|_, open| open.abandoned < MAX_ABANDONED_SCANS);
     }
 }
 
@@ -291,7 +291,7 @@ impl OpenSandbox {
 
 /// Returns a path that opens a sandbox's network namespace. Tries the saved path, the saved path in the mount namespace
 /// of the process `peer`, and `/proc/PID/ns/net` of all processes.
-fn find(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
+fn find_netns_path(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
     let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));
     let path = known.or_else(|| {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::forward::{Exchange, Health};
 use crate::message::{Query, Transport};
-use crate::networks::Version;
+use crate::networks::FileVersion;
 
 /// The standard DNS port.
 pub(crate) const PORT: u16 = 53;
@@ -36,7 +36,7 @@ pub(crate) enum Origin {
     Sandbox(Weak<UdpSocket>),
     /// The host, as a fallback for a sandbox. The value is the server's health as seen from the sandbox; once the
     /// sandbox has got a response, the fallback is skipped.
-    HostInstead(Rc<Health>),
+    HostFallback(Rc<Health>),
 }
 
 /// The health of each upstream server, as seen from one network namespace.
@@ -47,7 +47,7 @@ pub(crate) struct HealthByServer(RefCell<BTreeMap<SocketAddr, Rc<Health>>>);
 #[derive(Debug, Default)]
 pub(crate) struct Upstream {
     /// The version of `/etc/resolv.conf`, and its servers.
-    resolv_conf: RefCell<(Option<Version>, Vec<SocketAddr>)>,
+    resolv_conf: RefCell<(Option<FileVersion>, Vec<SocketAddr>)>,
     /// The health of the upstream servers that are queried from the host's network namespace.
     pub(crate) health: HealthByServer,
     /// The source port and the transaction id of each forwarded query in flight, to detect forwarding loops.
@@ -70,7 +70,7 @@ impl HealthByServer {
 impl Upstream {
     /// Returns the servers in `/etc/resolv.conf`, or 127.0.0.1 if there are none, as resolv.conf(5) specifies.
     pub(crate) fn host_servers(&self) -> Vec<SocketAddr> {
-        let version = Version::of(Path::new(ResolvConf::PATH));
+        let version = FileVersion::of(Path::new(ResolvConf::PATH));
         let (known_version, servers) = &mut *self.resolv_conf.borrow_mut();
         if *known_version != version || servers.is_empty() {
             *known_version = version;
@@ -153,10 +153,10 @@ impl Origin {
     /// Opens a socket that is connected to a server, or for TCP begins to connect.
     fn connect(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
         match self {
-            Self::HostInstead(health) if health.is_reachable.get() => {
+            Self::HostFallback(health) if health.is_reachable.get() => {
                 Err(io::Error::other("the server is queried from the sandbox instead"))
             }
-            Self::Host | Self::HostInstead(_) => connect(server, transport),
+            Self::Host | Self::HostFallback(_) => connect(server, transport),
             Self::Sandbox(listening) => {
                 let listening = listening.upgrade().ok_or(io::ErrorKind::NotFound)?;
                 linux::run_in_netns_of(listening.as_fd(), || connect(server, transport))?

@@ -34,7 +34,7 @@ pub struct Directory {
 
 /// The content of a network's file, and the flag that its file name encodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Network {
+pub(crate) struct StoredNetwork {
     pub(crate) file: NetworkFile,
     /// Whether the network is internal: the resolver answers for container names, but the host forwards no other
     /// queries.
@@ -176,17 +176,17 @@ impl Directory {
     }
 
     /// Reads the file of a network. `None` if it does not exist.
-    pub(crate) fn read(&self, network: &str) -> Result<Option<Network>, KernelError> {
+    pub(crate) fn read(&self, network: &str) -> Result<Option<StoredNetwork>, KernelError> {
         for suffix in ["", INTERNAL] {
             if let Some(text) = read(&self.network_path(network, suffix))? {
-                return Ok(Some(Network { file: NetworkFile::parse(&text), internal: suffix == INTERNAL }));
+                return Ok(Some(StoredNetwork { file: NetworkFile::parse(&text), internal: suffix == INTERNAL }));
             }
         }
         Ok(None)
     }
 
     /// Writes the file of a network, or deletes it if no container on this host needs it.
-    pub(crate) fn write(&self, network: &str, content: &Network) -> Result<(), KernelError> {
+    pub(crate) fn write(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let suffix = if content.internal { INTERNAL } else { "" };
         let path = self.network_path(network, suffix);
         if content.file.is_unused() {
@@ -198,7 +198,7 @@ impl Directory {
     }
 
     /// Deletes the stale file that remains under the old name when a network changes between internal and regular.
-    pub(crate) fn remove_other_kind(&self, network: &str, content: &Network) -> Result<(), KernelError> {
+    pub(crate) fn remove_other_kind(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let other_suffix = if content.internal { "" } else { INTERNAL };
         remove(&self.network_path(network, other_suffix))
     }
@@ -302,7 +302,7 @@ mod tests {
 
     use super::*;
 
-    fn network(container: &str, internal: bool) -> Network {
+    fn network(container: &str, internal: bool) -> StoredNetwork {
         let entry = DnsEntry {
             owner: Owner::new("web", container, "eth0"),
             names: vec!["db".into()],
@@ -315,7 +315,7 @@ mod tests {
         };
         let mut file = NetworkFile::default();
         file.set(&entry);
-        Network { file, internal }
+        StoredNetwork { file, internal }
     }
 
     #[test]
@@ -328,7 +328,7 @@ mod tests {
                 assert_eq!(directory.read("web"), Ok(Some(network)));
                 assert_eq!(list(&directory.networks()), Ok(vec![name.to_owned()]));
             }
-            directory.write("web", &Network { file: NetworkFile::default(), internal: false }).unwrap();
+            directory.write("web", &StoredNetwork { file: NetworkFile::default(), internal: false }).unwrap();
             assert_eq!(directory.list_networks(), Ok(Vec::new()));
         });
     }

@@ -22,7 +22,7 @@ use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 use netfilter::GatewayRedirection;
 
 pub use directory::Directory;
-use directory::{Network, file_name};
+use directory::{StoredNetwork, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
@@ -65,7 +65,7 @@ impl DnsServer for HostDns {
         dnsmasq::names(name).iter().for_each(|line| file.add_foreign(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
-        directory.write(name, &Network { file, internal: entry.internal })?;
+        directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
 
         let tag = entry.owner.tag().to_string();

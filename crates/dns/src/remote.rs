@@ -14,7 +14,7 @@ use crate::network_file::RemoteEntry;
 use crate::upgrade;
 
 /// The lines of a remote host's file. The key is a container's id and addresses, and the value is its names.
-type Lines = BTreeMap<String, String>;
+type HostEntries = BTreeMap<String, String>;
 
 impl Directory {
     /// Returns the DNS names of a network's local containers, by address.
@@ -32,7 +32,7 @@ impl Directory {
     ) -> Result<(), KernelError> {
         let mut hosts = BTreeMap::new();
         for host in self.remote_hosts(network)? {
-            hosts.insert(host, if keeps(host) { self.read_host(network, host)? } else { Lines::new() });
+            hosts.insert(host, if keeps(host) { self.read_host(network, host)? } else { HostEntries::new() });
         }
         for entry in entries {
             hosts.entry(entry.host).or_default().extend(line_of(entry));
@@ -52,7 +52,7 @@ impl Directory {
         let (first, last): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
         for host in first.into_iter().chain(last) {
-            let lines = |entries: &[RemoteEntry]| -> Lines {
+            let lines = |entries: &[RemoteEntry]| -> HostEntries {
                 entries.iter().filter(|entry| entry.host == host).filter_map(line_of).collect()
             };
             let old = lines(old);
@@ -83,13 +83,13 @@ impl Directory {
         Ok(())
     }
 
-    fn read_host(&self, network: &str, host: IpAddr) -> Result<Lines, KernelError> {
+    fn read_host(&self, network: &str, host: IpAddr) -> Result<HostEntries, KernelError> {
         let text = read(&self.host(network, host))?.unwrap_or_default();
         Ok(text.lines().filter_map(key_and_names).collect())
     }
 }
 
-fn text_of(lines: &Lines) -> String {
+fn text_of(lines: &HostEntries) -> String {
     lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
 }
 

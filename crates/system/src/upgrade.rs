@@ -20,7 +20,7 @@ use crate::running::RunningProcess;
 pub struct Relaunch(Command);
 
 /// The user, control group, namespaces and working directory of a process.
-struct Place {
+struct ProcessContext {
     user: Uid,
     group: Gid,
     groups: Vec<Gid>,
@@ -48,9 +48,9 @@ impl Relaunch {
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
         command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
-        let place = Place::of(process)?;
+        let context = ProcessContext::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.
-        unsafe { command.pre_exec(move || detach().and_then(|()| place.enter())) };
+        unsafe { command.pre_exec(move || detach().and_then(|()| context.enter())) };
         Ok(Self(command))
     }
 
@@ -60,7 +60,7 @@ impl Relaunch {
     }
 }
 
-impl Place {
+impl ProcessContext {
     fn of(process: &RunningProcess) -> io::Result<Self> {
         let ids = |field: &str| -> Vec<u32> {
             process.status(field).unwrap_or_default().split_whitespace().filter_map(|id| id.parse().ok()).collect()

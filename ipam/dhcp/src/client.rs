@@ -22,7 +22,7 @@ const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The DHCP client's timeouts, from the daemon's command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limits {
+pub(crate) struct Timeouts {
     /// How long to wait for the reply to a DHCPREQUEST (`-timeout`).
     pub(crate) answer: Duration,
     /// The longest pause before a retransmission (`-resendmax`). The pauses begin with one second, and double.
@@ -50,7 +50,7 @@ pub(crate) struct Ack {
 
 /// The outcome of a DHCPREQUEST.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Accepted(Ack),
     /// The client must not use the address (any more).
     Refused,
@@ -85,9 +85,9 @@ impl Client<'_> {
     /// # Errors
     /// `TimedOut` if no server replies, `ConnectionRefused` if a server has refused the address that it offered. Other
     /// errors if the interface is down or deleted.
-    pub(crate) fn acquire(&self, wanted: Option<Ipv4Addr>, limits: Limits) -> io::Result<Ack> {
+    pub(crate) fn acquire(&self, wanted: Option<Ipv4Addr>, timeouts: Timeouts) -> io::Result<Ack> {
         let start = Instant::now();
-        let end = start + limits.total;
+        let end = start + timeouts.total;
         let mut discover = self.options.clone();
         if let Some(address) = wanted {
             discover.insert(REQUESTED_ADDRESS, address.octets().to_vec());
@@ -97,7 +97,7 @@ impl Client<'_> {
         let mut failure = io::ErrorKind::TimedOut;
         while Instant::now() < end {
             let next = (Instant::now() + pause).min(end);
-            pause = (pause * 2).min(limits.pause);
+            pause = (pause * 2).min(timeouts.pause);
             self.send(&self.message(Kind::Discover, start, &discover), BROADCAST)?;
             let is_offer = |offer: &ServerMessage| {
                 offer.kind == Kind::Offer && offer.server().is_some() && !offer.address.is_unspecified()
@@ -109,11 +109,11 @@ impl Client<'_> {
             options.insert(REQUESTED_ADDRESS, offer.address.octets().to_vec());
             options.insert(SERVER, server.octets().to_vec());
             let request = self.message(Kind::Request, start, &options);
-            let until = (Instant::now() + limits.answer).min(end);
+            let until = (Instant::now() + timeouts.answer).min(end);
             match self.request(&request, Server { ip: server, mac: BROADCAST }, Audience::Server, until)? {
-                Answer::Accepted(ack) => return Ok(ack),
-                Answer::Refused => failure = io::ErrorKind::ConnectionRefused,
-                Answer::None => {}
+                Reply::Accepted(ack) => return Ok(ack),
+                Reply::Refused => failure = io::ErrorKind::ConnectionRefused,
+                Reply::None => {}
             }
             // Pause until the next attempt. Unlike a sleep, this wait can be cancelled.
             self.wait(next, |_| false)?;
@@ -128,14 +128,14 @@ impl Client<'_> {
         server: Server,
         audience: Audience,
         timeout: Duration,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<Reply> {
         let start = Instant::now();
         let is_unicast = audience == Audience::Server;
         let to = is_unicast.then_some(server.ip);
         let mac = if is_unicast { server.mac } else { BROADCAST };
         let request = ClientMessage { address: Some(address), to, ..self.message(Kind::Request, start, self.options) };
         Ok(match self.request(&request, Server { mac, ..server }, audience, start + timeout)? {
-            Answer::Accepted(ack) if ack.binding.address != address => Answer::Refused,
+            Reply::Accepted(ack) if ack.binding.address != address => Reply::Refused,
             answer => answer,
         })
     }
@@ -167,7 +167,7 @@ impl Client<'_> {
         server: Server,
         audience: Audience,
         end: Instant,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<Reply> {
         let is_answer = |answer: &ServerMessage| match answer.kind {
             Kind::Nak => answer.server().unwrap_or(answer.sender) == server.ip,
             Kind::Ack if answer.address.is_unspecified() => false,
@@ -183,13 +183,13 @@ impl Client<'_> {
                 continue;
             };
             if answer.kind == Kind::Nak {
-                return Ok(Answer::Refused);
+                return Ok(Reply::Refused);
             }
             let server = Server { ip: answer.server().unwrap_or(server.ip), mac };
             let binding = Binding { address: answer.address, options: answer.options };
-            return Ok(Answer::Accepted(Ack { binding, server, since }));
+            return Ok(Reply::Accepted(Ack { binding, server, since }));
         }
-        Ok(Answer::None)
+        Ok(Reply::None)
     }
 
     /// Waits until `end` for a server's message that `wanted` accepts. Returns the message and its sender's MAC
@@ -215,8 +215,8 @@ impl Client<'_> {
 }
 
 /// Converts an error of [`Client::acquire`] to a CNI error that names the interface and the likely cause.
-pub(crate) fn explain(error: &io::Error, ifname: &str, limits: Limits) -> cni::Error {
-    let seconds = limits.total.as_secs();
+pub(crate) fn explain(error: &io::Error, ifname: &str, timeouts: Timeouts) -> cni::Error {
+    let seconds = timeouts.total.as_secs();
     match error.kind() {
         io::ErrorKind::TimedOut => {
             cni::Error::internal(format!("no DHCP server has answered on {ifname} for {seconds} seconds")).with_details(

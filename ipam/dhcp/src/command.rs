@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use system::process::inherited_descriptor;
 
-use crate::client::Limits;
+use crate::client::Timeouts;
 use crate::conf::default_socket;
 use crate::daemon::Daemon;
-use crate::settings::Settings;
+use crate::settings::DaemonSettings;
 use crate::socket::listen;
 
 const HELP: &str = "\
@@ -31,7 +31,7 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
 /// The parsed command line of `dhcp daemon`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Arguments {
-    settings: Settings,
+    settings: DaemonSettings,
     pid_file: Option<PathBuf>,
     /// COMPAT(0.1.0): the descriptor of the listening socket, which that release's plugin passes with `-listener`.
     listener: Option<i32>,
@@ -85,10 +85,10 @@ fn systemd_listener() -> Option<i32> {
 
 /// Parses the arguments like Go's package `flag`: `-name value` or `-name=value`, with one or two dashes.
 fn parse(arguments: &[String]) -> Result<Arguments, String> {
-    let limits =
-        Limits { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
+    let timeouts =
+        Timeouts { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
     let started_by_plugin = system::daemon::is_started_on_demand();
-    let settings = Settings { socket: default_socket(), host_prefix: String::new(), limits, started_by_plugin };
+    let settings = DaemonSettings { socket: default_socket(), host_prefix: String::new(), timeouts, started_by_plugin };
     let mut parsed = Arguments { settings, pid_file: None, listener: None };
 
     let mut rest = arguments.iter();
@@ -106,9 +106,9 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
             "socketpath" => settings.socket = value.into(),
             "hostprefix" => settings.host_prefix = value,
             "pidfile" => parsed.pid_file = Some(value.into()),
-            "timeout" => settings.limits.answer = time()?,
-            "resendmax" => settings.limits.pause = time()?,
-            "resendtimeout" => settings.limits.total = time()?,
+            "timeout" => settings.timeouts.answer = time()?,
+            "resendmax" => settings.timeouts.pause = time()?,
+            "resendtimeout" => settings.timeouts.total = time()?,
             "listener" => {
                 parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
                 settings.started_by_plugin = true;
@@ -155,12 +155,15 @@ mod tests {
     fn the_arguments_of_the_reference_plugin_are_accepted() {
         let line = "-pidfile /run/d.pid --hostprefix=/host -socketpath /run/x.sock -broadcast -timeout 500ms -resendmax=1m30s -resendtimeout 0.5h";
         let parsed = parse_line(line).unwrap();
-        let Settings { socket, host_prefix, limits, started_by_plugin } = parsed.settings;
+        let DaemonSettings { socket, host_prefix, timeouts, started_by_plugin } = parsed.settings;
         assert_eq!(
             (socket.to_str(), host_prefix.as_str(), started_by_plugin),
             (Some("/host/run/x.sock"), "/host", false)
         );
-        assert_eq!([limits.answer, limits.pause, limits.total].map(|time| time.as_millis()), [500, 90_000, 1_800_000]);
+        assert_eq!(
+            [timeouts.answer, timeouts.pause, timeouts.total].map(|time| time.as_millis()),
+            [500, 90_000, 1_800_000]
+        );
         assert_eq!(parsed.pid_file, Some("/run/d.pid".into()));
     }
 

@@ -31,7 +31,7 @@ const DEFAULT_OPTIONS: [u8; 5] = [SUBNET_MASK, ROUTERS, NAME_SERVERS, DOMAIN_NAM
 
 /// The keys of `ipam` that ADD needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Conf {
+pub(crate) struct DhcpConf {
     /// The DHCP options that the client sends: the key `provide`, and the parameter request list (option 55).
     pub(crate) options: Options,
     /// The metric of all routes. 0 means the kernel's default.
@@ -45,7 +45,7 @@ pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
     Ok(path.map_or_else(default_socket, Into::into))
 }
 
-impl Conf {
+impl DhcpConf {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))?;
         // Unlike other plugins, accept unknown keys in CNI_ARGS: `fromArg` may name any of them.
@@ -107,8 +107,8 @@ mod tests {
 
     use super::*;
 
-    fn parse(ipam: &str, args: &str) -> Result<Conf, Error> {
-        Conf::parse(&Request {
+    fn parse(ipam: &str, args: &str) -> Result<DhcpConf, Error> {
+        DhcpConf::parse(&Request {
             command: Command::Add,
             container_id: "one".into(),
             netns: None,

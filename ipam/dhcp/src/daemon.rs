@@ -22,10 +22,10 @@ use system::daemon::{NewBinary, watch_binary};
 use system::{file, log};
 
 use crate::clock::now;
-use crate::lease::Attachment;
+use crate::lease::LeaseOwner;
 use crate::leases::{Leases, locked};
 use crate::protocol::{DaemonRequest, unknown_command};
-use crate::settings::Settings;
+use crate::settings::DaemonSettings;
 use crate::socket::{lock, log_file};
 
 /// How often the daemon checks for due leases. It polls, because a long timer would fire late after a suspend.
@@ -52,15 +52,15 @@ pub(crate) struct Daemon {
     /// The number of requests in progress.
     requests: AtomicUsize,
     /// The due leases that wait for a worker thread. Workers pop from the end.
-    queue: Mutex<Vec<Attachment>>,
+    queue: Mutex<Vec<LeaseOwner>>,
     /// The leases that a worker thread is processing.
-    working: Mutex<BTreeSet<Attachment>>,
+    working: Mutex<BTreeSet<LeaseOwner>>,
     max_workers: usize,
 }
 
 impl Daemon {
     /// Creates the daemon, and loads the leases that an earlier daemon has saved.
-    pub(crate) fn open(settings: Settings) -> Arc<Self> {
+    pub(crate) fn open(settings: DaemonSettings) -> Arc<Self> {
         // Half of the file descriptors are for network namespaces, a quarter for workers, and the rest for requests.
         let files = raise_file_limit();
         let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
@@ -166,7 +166,7 @@ impl Daemon {
         }
     }
 
-    fn take_from_queue(&self) -> Option<Attachment> {
+    fn take_from_queue(&self) -> Option<LeaseOwner> {
         let mut queue = locked(&self.queue);
         let mut working = locked(&self.working);
         if working.len() >= self.max_workers {
@@ -187,7 +187,7 @@ impl Daemon {
     /// Removes the socket and returns `true` if the daemon can exit: a plugin has started it, and no lease or request
     /// is left. The next ADD starts a new daemon.
     fn end_if_idle(&self, listener: &UnixListener, socket_inode: Option<u64>) -> io::Result<bool> {
-        let Settings { socket, started_by_plugin, .. } = &self.leases.settings;
+        let DaemonSettings { socket, started_by_plugin, .. } = &self.leases.settings;
         // Check the requests before the leases: a request adds its lease before it finishes, so neither is missed.
         if !started_by_plugin || self.requests.load(Ordering::SeqCst) > 0 || !self.leases.is_empty() {
             return Ok(false);

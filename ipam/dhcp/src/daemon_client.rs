@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_that_of_the_response() {
+    fn an_error_matches_the_response() {
         assert_eq!(parse_response("{}"), Ok(Json::Object(Vec::new())));
         let error = parse_response(r#"{"code":100,"msg":"no lease","details":"connect again"}"#).unwrap_err();
         assert_eq!(

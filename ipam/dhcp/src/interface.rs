@@ -11,9 +11,9 @@ use system::log;
 
 use crate::binding::Binding;
 use crate::client::Client;
-use crate::lease::{Former, LinkIdentity};
+use crate::lease::{FormerConfig, LinkIdentity};
 use crate::message::Options;
-use crate::routes::{TABLE_MAIN, Transition, is_of, is_same, is_subnet_route};
+use crate::routes::{TABLE_MAIN, Transition, belongs_to, is_same_route, is_subnet_route};
 
 /// An interface in a sandbox.
 pub(crate) struct Interface {
@@ -65,10 +65,10 @@ impl Interface {
 
     /// Takes a snapshot of the interface's routes before `binding` is replaced. The snapshot has no routes if the
     /// interface lacks the binding's address.
-    pub(crate) fn read(&mut self, binding: &Binding) -> Result<Former, Error> {
+    pub(crate) fn read(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
         let routes = if has_address { Some(self.routes()?) } else { None };
-        Ok(Former { binding: binding.clone(), routes })
+        Ok(FormerConfig { binding: binding.clone(), routes })
     }
 
     /// Deletes the address of a binding, if the interface has it.
@@ -78,8 +78,8 @@ impl Interface {
 
     /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
     /// failure.
-    pub(crate) fn configure(&mut self, former: &Former, to: &Binding, priority: u32) -> Result<(), Error> {
-        let Former { binding: from, routes: Some(routes) } = former else { return Ok(()) };
+    pub(crate) fn configure(&mut self, former: &FormerConfig, to: &Binding, priority: u32) -> Result<(), Error> {
+        let FormerConfig { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {
             // Delete the old address first: deleting a subnet's primary address also deletes its secondary addresses.
             self.delete_address(from)?;
@@ -87,9 +87,9 @@ impl Interface {
         self.apply(Change::AddAddress(self.name(), Address::new(to.net(), false)), &[EEXIST])?;
 
         let link = self.link.index;
-        let mut rivals = self.linux.default_routes(Netns::Sandbox)?;
-        rivals.retain(|rival| rival.family == Family::V4 && rival.link != link);
-        self.replace_routes(&Transition { from, to, routes, link, priority, rivals: &rivals })?;
+        let mut other_defaults = self.linux.default_routes(Netns::Sandbox)?;
+        other_defaults.retain(|other_default| other_default.family == Family::V4 && other_default.link != link);
+        self.replace_routes(&Transition { from, to, routes, link, priority, other_defaults: &other_defaults })?;
         self.replace_source_rules(from, to)?;
 
         // Setting the MAC address makes the kernel send a gratuitous ARP for the new IP address. Ignore errors: ipvlan
@@ -107,10 +107,10 @@ impl Interface {
 
         let existing = self.routes()?;
         let mut outcome = Ok(());
-        for route in wanted.iter().filter(|route| !existing.iter().any(|other| is_same(route, other))) {
+        for route in wanted.iter().filter(|route| !existing.iter().any(|other| is_same_route(route, other))) {
             match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
                 Ok(()) => {}
-                Err(error) if is_of(route, transition.to) => outcome = Err(error),
+                Err(error) if belongs_to(route, transition.to) => outcome = Err(error),
                 // A route that is not from the lease may fail, because its gateway is outside of the new subnet.
                 Err(error) => log::warn(format!(
                     "cannot restore a route after the lease of {} changed: {error}",
@@ -122,10 +122,10 @@ impl Interface {
         // Delete the replaced routes. Also delete the subnet route that the kernel has added to the main table with the
         // new address, if `sbr` had moved it to another table.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
-        for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same(route, other))) {
+        for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =
                 has_subnet_route && is_subnet_route(&route, transition.to) && route.table == Some(TABLE_MAIN);
-            let is_replaced = transition.routes.iter().any(|old| is_same(old, &route));
+            let is_replaced = transition.routes.iter().any(|old| is_same_route(old, &route));
             if is_moved || is_replaced {
                 self.apply(Change::DeleteRoute(route), &[ESRCH])?;
             }

@@ -10,13 +10,13 @@ use crate::message::Options;
 
 /// The attachment to which a lease belongs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Attachment {
+pub(crate) struct LeaseOwner {
     pub(crate) network: String,
     pub(crate) container: String,
     pub(crate) ifname: String,
 }
 
-impl Attachment {
+impl LeaseOwner {
     /// Returns the client identifier (option 61) in the reference plugin's format. The leading 0 is the type for "not a
     /// hardware address".
     pub(crate) fn client_id(&self) -> Vec<u8> {
@@ -46,7 +46,7 @@ pub(crate) enum State {
 
 /// The address and routes that an interface had before its lease ended or changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Former {
+pub(crate) struct FormerConfig {
     pub(crate) binding: Binding,
     /// The interface's IPv4 routes, saved because the kernel deletes them with the address. `None` if the interface did
     /// not have the address, for example because KubeVirt has moved it to a virtual machine.
@@ -64,7 +64,7 @@ pub(crate) struct LinkIdentity {
 /// The DHCP lease of one attachment, with everything that is needed to renew it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
-    pub(crate) attachment: Attachment,
+    pub(crate) attachment: LeaseOwner,
     /// The path of the network namespace, from `CNI_NETNS` of ADD.
     pub(crate) netns: String,
     /// The inode of the network namespace. It reveals that a path like `/proc/PID/ns/net` was reused for another
@@ -87,7 +87,7 @@ pub(crate) struct Lease {
     pub(crate) has_changed: bool,
     /// The previous configuration, kept until the new binding is applied to the interface and to the container's DNS
     /// names.
-    pub(crate) former: Option<Former>,
+    pub(crate) former: Option<FormerConfig>,
 }
 
 impl Lease {

@@ -13,7 +13,7 @@ use crate::binding::Binding;
 use crate::client::Server;
 use crate::clock::{boot_time, now};
 use crate::hex_options;
-use crate::lease::{Attachment, Former, Lease, LinkIdentity, State};
+use crate::lease::{FormerConfig, Lease, LeaseOwner, LinkIdentity, State};
 use crate::message::Options;
 
 /// The serialized form of a [`Lease`].
@@ -51,7 +51,7 @@ struct LeaseFile {
     former: Option<SavedFormer>,
 }
 
-/// The serialized form of a [`Former`].
+/// The serialized form of a [`FormerConfig`].
 #[derive(Serialize, Deserialize)]
 struct SavedFormer {
     address: Ipv4Addr,
@@ -108,7 +108,7 @@ impl Lease {
             since: u64::try_from(boot_time() + lease.since).unwrap_or_default(),
             since_boot: u64::try_from(lease.since).ok(),
             changed: lease.has_changed,
-            former: lease.former.map(|Former { binding, routes }| SavedFormer {
+            former: lease.former.map(|FormerConfig { binding, routes }| SavedFormer {
                 address: binding.address,
                 received: binding.options,
                 routes: routes.map(|routes| routes.into_iter().map(SavedRoute).collect()),
@@ -125,7 +125,7 @@ impl Lease {
         let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 
         Ok(Self {
-            attachment: Attachment { network: file.network, container: file.container, ifname: file.ifname },
+            attachment: LeaseOwner { network: file.network, container: file.container, ifname: file.ifname },
             netns: file.netns,
             inode: file.inode,
             link: file.link.zip(mac).map(|(index, mac)| LinkIdentity { index, mac }),
@@ -136,7 +136,7 @@ impl Lease {
             server: Server { ip: file.server, mac: parse_mac(&file.server_mac)? },
             since: since.min(now()),
             has_changed: file.changed,
-            former: file.former.map(|SavedFormer { address, received, routes }| Former {
+            former: file.former.map(|SavedFormer { address, received, routes }| FormerConfig {
                 binding: Binding { address, options: received },
                 routes: routes.map(|routes| routes.into_iter().map(|route| route.0).collect()),
             }),
@@ -194,7 +194,7 @@ mod tests {
             ..Route::new("10.0.0.0/8".parse().unwrap(), "192.168.7.1".parse().ok())
         };
         for routes in [None, Some(Vec::new()), Some(vec![route])] {
-            let former = Some(Former { binding: released.binding.clone(), routes });
+            let former = Some(FormerConfig { binding: released.binding.clone(), routes });
             let link = Some(LinkIdentity { index: 2, mac: Mac([2, 0, 0, 0, 0, 7]) });
             let lease = Lease { link, state: State::Ended, since: 1, has_changed: true, former, ..released.clone() };
             let file = with_number(&lease.to_json().unwrap(), "since", 5);

@@ -16,11 +16,11 @@ use crate::binding::Binding;
 use crate::client::{Ack, Server, explain};
 use crate::clock::now;
 use crate::interface::Interface;
-use crate::lease::{Attachment, Lease, LinkIdentity, State};
+use crate::lease::{Lease, LeaseOwner, LinkIdentity, State};
 use crate::message::{CLIENT_ID, Options};
 use crate::protocol::{LeaseRequest, RepairRequest, ValidAttachment};
 use crate::renewal::Renewal;
-use crate::settings::Settings;
+use crate::settings::DaemonSettings;
 use crate::store;
 
 /// The CNI error code for a lease that is missing, has ended or differs from prevResult.
@@ -34,7 +34,7 @@ struct Slot {
     /// The lease. This mutex is held only to copy or replace the value, so CHECK never waits for a DHCP server.
     renewal: Mutex<Option<Renewal>>,
     /// Set while a request waits for `writer`. It makes a worker thread cancel its DHCP exchange, and release `writer`.
-    is_wanted: AtomicBool,
+    has_waiting_request: AtomicBool,
 }
 
 impl Slot {
@@ -48,8 +48,8 @@ impl Slot {
 }
 
 /// The opened sandbox and the DHCP options of an ADD or REPAIR request.
-struct Target {
-    attachment: Attachment,
+struct LeaseTarget {
+    attachment: LeaseOwner,
     path: String,
     netns: File,
     inode: u64,
@@ -59,11 +59,11 @@ struct Target {
 
 /// All leases of the daemon.
 pub(crate) struct Leases {
-    pub(crate) settings: Settings,
+    pub(crate) settings: DaemonSettings,
     /// How many file descriptors may be used to keep network namespaces open. Further leases open their namespace on
     /// demand.
     max_open_netns: rlim_t,
-    slots: Mutex<BTreeMap<Attachment, Arc<Slot>>>,
+    slots: Mutex<BTreeMap<LeaseOwner, Arc<Slot>>>,
 }
 
 /// Locks a mutex, and ignores poisoning: the daemon's protected values are consistent at all times.
@@ -73,7 +73,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Leases {
     /// Takes over the leases of an earlier daemon.
-    pub(crate) fn open(settings: Settings, max_open_netns: rlim_t) -> Self {
+    pub(crate) fn open(settings: DaemonSettings, max_open_netns: rlim_t) -> Self {
         let leases = Self { settings, max_open_netns, slots: Mutex::default() };
         for lease in store::read_all(&leases.settings.socket) {
             let attachment = lease.attachment.clone();
@@ -100,11 +100,11 @@ impl Leases {
 
     /// Locks an attachment's slot for a request, and calls `change`. Cancels a worker thread's DHCP exchange for that
     /// slot.
-    fn write<T>(&self, attachment: &Attachment, change: impl FnOnce(&Slot) -> T) -> T {
+    fn write<T>(&self, attachment: &LeaseOwner, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
-        slot.is_wanted.store(true, Ordering::SeqCst);
+        slot.has_waiting_request.store(true, Ordering::SeqCst);
         let writer = locked(&slot.writer);
-        slot.is_wanted.store(false, Ordering::SeqCst);
+        slot.has_waiting_request.store(false, Ordering::SeqCst);
         let outcome = change(&slot);
 
         drop(writer);
@@ -113,7 +113,7 @@ impl Leases {
     }
 
     /// Forgets a slot that has no lease, unless another thread waits for it.
-    fn remove_if_unused(&self, attachment: &Attachment, slot: Arc<Slot>) {
+    fn remove_if_unused(&self, attachment: &LeaseOwner, slot: Arc<Slot>) {
         let mut slots = locked(&self.slots);
         drop(slot);
         if slots.get(attachment).is_some_and(|slot| Arc::strong_count(slot) == 1 && locked(&slot.renewal).is_none()) {
@@ -156,7 +156,7 @@ impl Leases {
         })
     }
 
-    fn open_target(&self, request: &LeaseRequest) -> Result<Target, Error> {
+    fn open_target(&self, request: &LeaseRequest) -> Result<LeaseTarget, Error> {
         let attachment = request.attachment.clone();
         let path = request.netns.clone();
         let opened = self.settings.open_netns(&path);
@@ -165,13 +165,14 @@ impl Leases {
 
         let mut sent = request.options.clone();
         sent.entry(CLIENT_ID).or_insert_with(|| attachment.client_id());
-        Ok(Target { attachment, path, netns, inode, sent, priority: request.priority })
+        Ok(LeaseTarget { attachment, path, netns, inode, sent, priority: request.priority })
     }
 
-    fn acquire(&self, interface: Interface, target: &Target, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
+    fn acquire(&self, interface: Interface, target: &LeaseTarget, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
         let client = interface.into_client(&target.sent)?;
-        let limits = self.settings.limits;
-        let ack = client.acquire(wanted, limits).map_err(|error| explain(&error, &target.attachment.ifname, limits))?;
+        let timeouts = self.settings.timeouts;
+        let ack =
+            client.acquire(wanted, timeouts).map_err(|error| explain(&error, &target.attachment.ifname, timeouts))?;
         if !ack.binding.has_subnet() {
             let _ = client.release(ack.binding.address, ack.server);
             return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK").with_details(
@@ -181,8 +182,8 @@ impl Leases {
         Ok(ack)
     }
 
-    fn new_renewal(&self, target: Target, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
-        let Target { attachment, path, netns, inode, sent, priority } = target;
+    fn new_renewal(&self, target: LeaseTarget, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
+        let LeaseTarget { attachment, path, netns, inode, sent, priority } = target;
         let Ack { binding, server, since } = ack;
         let lease = Lease {
             attachment,
@@ -202,7 +203,7 @@ impl Leases {
     }
 
     /// CHECK: returns the leased address, or why the container cannot use it. Never waits for a DHCP server.
-    pub(crate) fn check(&self, attachment: &Attachment) -> Result<Ipv4Addr, Error> {
+    pub(crate) fn check(&self, attachment: &LeaseOwner) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
@@ -216,7 +217,7 @@ impl Leases {
         }
     }
 
-    fn get(&self, attachment: &Attachment) -> Option<Renewal> {
+    fn get(&self, attachment: &LeaseOwner) -> Option<Renewal> {
         locked(&self.slots).get(attachment)?.get()
     }
 
@@ -232,7 +233,7 @@ impl Leases {
                 };
                 if request.wait {
                     renewal.skip_pause();
-                    renewal.advance(&self.settings, &slot.is_wanted);
+                    renewal.advance(&self.settings, &slot.has_waiting_request);
                 }
                 slot.set(renewal);
                 Ok::<(), Error>(())
@@ -257,14 +258,14 @@ impl Leases {
     }
 
     /// Renews or applies a lease if that is due. Releases the lease if its container has ended.
-    pub(crate) fn maintain(&self, attachment: &Attachment) {
+    pub(crate) fn maintain(&self, attachment: &LeaseOwner) {
         let Some(slot) = locked(&self.slots).get(attachment).cloned() else { return };
         let writer = locked(&slot.writer);
         if let Some(mut renewal) = slot.get() {
             if self.settings.has_container_ended(&renewal.lease) {
                 self.release_slot(attachment, &slot);
             } else {
-                renewal.advance(&self.settings, &slot.is_wanted);
+                renewal.advance(&self.settings, &slot.has_waiting_request);
                 slot.set(renewal);
             }
         }
@@ -273,11 +274,11 @@ impl Leases {
     }
 
     /// DEL: releases an attachment's lease, if it has one.
-    pub(crate) fn release(&self, attachment: &Attachment) {
+    pub(crate) fn release(&self, attachment: &LeaseOwner) {
         self.write(attachment, |slot| self.release_slot(attachment, slot));
     }
 
-    fn release_slot(&self, attachment: &Attachment, slot: &Slot) {
+    fn release_slot(&self, attachment: &LeaseOwner, slot: &Slot) {
         // Delete the file before sending DHCPRELEASE. Otherwise, after a crash, a new daemon would renew a released
         // address.
         if let Err(error) = store::remove(&self.settings.socket, attachment) {
@@ -295,7 +296,7 @@ impl Leases {
 
     /// GC: releases the leases of a network's attachments that are not in `valid`.
     pub(crate) fn release_invalid(&self, network: &str, valid: &[ValidAttachment]) {
-        let mut invalid: Vec<Attachment> = locked(&self.slots).keys().cloned().collect();
+        let mut invalid: Vec<LeaseOwner> = locked(&self.slots).keys().cloned().collect();
         invalid.retain(|attachment| {
             attachment.network == network
                 && !valid.iter().any(|kept| kept.container == attachment.container && kept.ifname == attachment.ifname)

@@ -34,7 +34,7 @@ use ipnet::IpNet;
 use model::Owner;
 use model::interface::addresses_of;
 
-use crate::conf::{Conf, socket};
+use crate::conf::{DhcpConf, socket};
 use crate::daemon_client::DaemonClient;
 pub use crate::daemon_client::start_daemon;
 use crate::leases::DRIFT;
@@ -58,8 +58,8 @@ pub fn has_leases() -> bool {
 pub struct Dhcp;
 
 /// Returns the attachment that a request is about.
-fn attachment(request: &Request) -> lease::Attachment {
-    lease::Attachment {
+fn attachment(request: &Request) -> lease::LeaseOwner {
+    lease::LeaseOwner {
         network: request.network.clone(),
         container: request.container_id.clone(),
         ifname: request.ifname.clone(),
@@ -67,7 +67,7 @@ fn attachment(request: &Request) -> lease::Attachment {
 }
 
 /// Builds the data that the daemon needs to request a lease for the attachment.
-fn lease_request(request: &Request, conf: &Conf) -> Result<LeaseRequest, Error> {
+fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     // Make the path absolute, because the daemon has another working directory.
     let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
@@ -107,7 +107,7 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
 /// value of the key `daemonSocketPath`.
 #[must_use]
 pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
-    let attachment = lease::Attachment { network: owner.network, container: owner.container, ifname: owner.ifname };
+    let attachment = lease::LeaseOwner { network: owner.network, container: owner.container, ifname: owner.ifname };
     let socket = socket.map_or_else(default_socket, Into::into);
     let lease = store::read(&store::path(&socket, &attachment)).ok()??;
     lease.has_changed.then(|| lease.binding.result(lease.priority))
@@ -134,7 +134,7 @@ impl Plugin for Dhcp {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
-        let conf = Conf::parse(request)?;
+        let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
         let add = DaemonRequest::Add(lease_request(request, &conf)?);
         let response = DaemonClient { socket: &socket, path: &request.path }.ask(&add)?;
@@ -167,7 +167,7 @@ impl Plugin for Dhcp {
     /// Makes the daemon request the address in prevResult, unless the attachment has a valid lease. A call from `cnm
     /// repair --watch` does not wait for a DHCP server.
     fn repair(&self, request: &Request) -> Result<(), Error> {
-        let conf = Conf::parse(request)?;
+        let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
         let recorded = recorded_addresses(request)?;
         let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
@@ -195,7 +195,7 @@ impl Plugin for Dhcp {
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        Conf::parse(request)?;
+        DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
         // A missing daemon is fine, because the first ADD starts it. A running daemon is asked, because ADD would fail
         // if it is not cnm's.

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::hex_options;
-use crate::lease::Attachment;
+use crate::lease::LeaseOwner;
 use crate::message::Options;
 
 /// A request from the plugin to the daemon.
@@ -20,11 +20,11 @@ pub(crate) enum DaemonRequest {
     /// Acquires a lease. The response is a result of CNI 1.1.0.
     Add(LeaseRequest),
     /// Checks that the lease is valid. The response has the key `address`.
-    Check(Attachment),
+    Check(LeaseOwner),
     /// Requests a lost or ended lease again. The response has the key `address`.
     Repair(RepairRequest),
     /// Releases a lease. The response is `{}`.
-    Del(Attachment),
+    Del(LeaseOwner),
     /// Releases the network's leases that are not in `valid`. The response is `{}`.
     Gc { network: String, valid: Vec<ValidAttachment> },
     /// Checks the leases of `network`. Without a network, only checks that the daemon responds. The response is `{}`.
@@ -41,7 +41,7 @@ pub(crate) enum DaemonRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRequest {
     #[serde(flatten)]
-    pub(crate) attachment: Attachment,
+    pub(crate) attachment: LeaseOwner,
     /// The absolute path of the network namespace.
     pub(crate) netns: String,
     #[serde(with = "hex_options")]

@@ -13,11 +13,11 @@ use cni::Error;
 use model::Owner;
 use system::log;
 
-use crate::client::{Ack, Answer, Audience, Client, Limits, explain};
+use crate::client::{Ack, Audience, Client, Reply, Timeouts, explain};
 use crate::clock::{Backoff, now};
 use crate::interface::Interface;
-use crate::lease::{Attachment, Lease, State};
-use crate::settings::Settings;
+use crate::lease::{Lease, LeaseOwner, State};
+use crate::settings::DaemonSettings;
 use crate::store;
 
 /// The shortest pause after a renewal that no server has answered, in seconds (RFC 2131, section 4.4.5).
@@ -85,8 +85,8 @@ impl Renewal {
 
     /// Runs the steps that are due: contacts a server, and applies the lease. Setting `cancelled` aborts the wait for
     /// the server.
-    pub(crate) fn advance(&mut self, settings: &Settings, cancelled: &AtomicBool) {
-        let max_pause = settings.limits.pause.as_secs().cast_signed();
+    pub(crate) fn advance(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) {
+        let max_pause = settings.timeouts.pause.as_secs().cast_signed();
         if self.ask_at <= now() {
             let before = self.lease.clone();
             if let Err(error) = self.ask(settings, cancelled)
@@ -114,7 +114,7 @@ impl Renewal {
     }
 
     /// Sends a DHCPRELEASE, unless no server has confirmed the lease.
-    pub(crate) fn release(&mut self, settings: &Settings) -> Result<(), Error> {
+    pub(crate) fn release(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         if self.lease.state == State::Unconfirmed {
             return Ok(());
         }
@@ -124,7 +124,7 @@ impl Renewal {
         released.map_err(|error| Error::internal(error.to_string()))
     }
 
-    fn ask(&mut self, settings: &Settings, cancelled: &AtomicBool) -> Result<(), Error> {
+    fn ask(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) -> Result<(), Error> {
         if self.lease.state == State::Bound && !self.lease.is_valid() {
             self.end("has expired");
             return Ok(());
@@ -135,20 +135,20 @@ impl Renewal {
         if self.lease.state == State::Bound { self.renew(client, settings) } else { self.discover(client, settings) }
     }
 
-    fn renew(&mut self, client: Client<'_>, settings: &Settings) -> Result<(), Error> {
+    fn renew(&mut self, client: Client<'_>, settings: &DaemonSettings) -> Result<(), Error> {
         let lease = &self.lease;
         let address = lease.binding.address;
         let end = lease.end();
         let audience = if now() < lease.rebinding() { Audience::Server } else { Audience::All };
         let deadline = if audience == Audience::Server { lease.rebinding() } else { end };
-        let timeout = settings.limits.answer.min(Duration::from_secs((deadline - now()).max(1).cast_unsigned()));
+        let timeout = settings.timeouts.answer.min(Duration::from_secs((deadline - now()).max(1).cast_unsigned()));
         let answer = client.renew(address, lease.server, audience, timeout);
         drop(client);
 
         match answer.map_err(|error| Error::internal(format!("cannot renew the lease of {address}: {error}")))? {
-            Answer::Accepted(ack) => return self.accept(ack, settings),
-            Answer::Refused => self.end("was refused by the server"),
-            Answer::None => {
+            Reply::Accepted(ack) => return self.accept(ack, settings),
+            Reply::Refused => self.end("was refused by the server"),
+            Reply::None => {
                 let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
                 self.asking.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
@@ -158,11 +158,11 @@ impl Renewal {
         Ok(())
     }
 
-    fn discover(&mut self, client: Client<'_>, settings: &Settings) -> Result<(), Error> {
-        let limits = Limits { total: settings.limits.answer, ..settings.limits };
-        let ack = client.acquire(Some(self.lease.binding.address), limits);
+    fn discover(&mut self, client: Client<'_>, settings: &DaemonSettings) -> Result<(), Error> {
+        let timeouts = Timeouts { total: settings.timeouts.answer, ..settings.timeouts };
+        let ack = client.acquire(Some(self.lease.binding.address), timeouts);
         drop(client);
-        self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, limits))?, settings)
+        self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, timeouts))?, settings)
     }
 
     /// Marks the lease as ended. DHCPDISCOVER follows a second later, after the address was removed from the interface.
@@ -174,7 +174,7 @@ impl Renewal {
     }
 
     /// Updates the lease from a DHCPACK, and schedules the next renewal.
-    fn accept(&mut self, ack: Ack, settings: &Settings) -> Result<(), Error> {
+    fn accept(&mut self, ack: Ack, settings: &DaemonSettings) -> Result<(), Error> {
         let Ack { mut binding, server, since } = ack;
         let old = self.lease.binding.clone();
         if !binding.has_subnet() {
@@ -210,7 +210,7 @@ impl Renewal {
 
     /// Updates the lease file, the interface and the DNS names. The interface is changed even if the file cannot be
     /// saved.
-    fn apply(&mut self, settings: &Settings) -> Result<(), Error> {
+    fn apply(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         let is_ended = self.lease.state == State::Ended;
         if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
             return store::save(&settings.socket, &self.lease);
@@ -233,7 +233,7 @@ impl Renewal {
         let from = &former.binding;
         let to = &lease.binding;
         let configured = interface.configure(former, to, lease.priority);
-        let Attachment { network, container, ifname } = &lease.attachment;
+        let LeaseOwner { network, container, ifname } = &lease.attachment;
         let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());
         dns::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
         configured?;
@@ -242,7 +242,7 @@ impl Renewal {
         store::save(&settings.socket, lease)
     }
 
-    fn open_interface(&mut self, settings: &Settings) -> Result<Interface, Error> {
+    fn open_interface(&mut self, settings: &DaemonSettings) -> Result<Interface, Error> {
         let lease = &mut self.lease;
         let netns = self.netns.clone().map_or_else(|| settings.open_netns_of(lease).map(Arc::new), Ok);
         let netns = netns.map_err(|error| Error::internal(format!("cannot open {}: {error}", lease.netns)))?;
@@ -253,7 +253,7 @@ impl Renewal {
 
     /// Describes the attachment for messages: `IFNAME of CONTAINER in NETWORK`.
     fn subject(&self) -> String {
-        let Attachment { network, container, ifname } = &self.lease.attachment;
+        let LeaseOwner { network, container, ifname } = &self.lease.attachment;
         format!("{ifname} of {container} in {network}")
     }
 }

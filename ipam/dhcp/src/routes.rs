@@ -18,11 +18,11 @@ pub(crate) struct Transition<'a> {
     /// The route metric from the key `priority`.
     pub(crate) priority: u32,
     /// The IPv4 default routes of the container's other interfaces.
-    pub(crate) rivals: &'a [DefaultRoute],
+    pub(crate) other_defaults: &'a [DefaultRoute],
 }
 
 /// Whether a route in the kernel comes from a binding's DHCP options.
-pub(crate) fn is_of(route: &Route, binding: &Binding) -> bool {
+pub(crate) fn belongs_to(route: &Route, binding: &Binding) -> bool {
     // A subnet route with a source address was created by the kernel, not from the lease.
     !(is_subnet_route(route, binding) && route.source.is_some())
         && binding.routes().iter().any(|other| (other.dst, other.gw) == (route.dst, route.gateway))
@@ -34,7 +34,7 @@ pub(crate) fn is_subnet_route(route: &Route, binding: &Binding) -> bool {
 }
 
 /// Whether two routes have the same destination, gateway, table and metric.
-pub(crate) fn is_same(first: &Route, second: &Route) -> bool {
+pub(crate) fn is_same_route(first: &Route, second: &Route) -> bool {
     let key = |route: &Route| (route.dst, route.gateway, route.table, route.priority);
     key(first) == key(second)
 }
@@ -43,7 +43,7 @@ impl Transition<'_> {
     /// Returns the routes of the new binding. They keep the old routes' tables, which `sbr` or `vrf` may have chosen.
     /// They also keep the old metrics, which rank the container's networks.
     pub(crate) fn routes_of_lease(&self) -> Vec<Route> {
-        let old: Vec<&Route> = self.routes.iter().filter(|route| is_of(route, self.from)).collect();
+        let old: Vec<&Route> = self.routes.iter().filter(|route| belongs_to(route, self.from)).collect();
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
         tables.sort_unstable();
         tables.dedup();
@@ -72,17 +72,26 @@ impl Transition<'_> {
         let is_new = previous.is_none();
         let metric = previous.map_or(self.priority, |route| route.priority);
         if is_new && metric == 0 {
-            return self.rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default();
+            return self
+                .other_defaults
+                .iter()
+                .map(|other_default| other_default.priority.saturating_add(1))
+                .max()
+                .unwrap_or_default();
         }
-        let is_taken =
-            |metric| self.rivals.iter().any(|rival| rival.priority == metric && (is_new || rival.link > self.link));
+        let is_taken = |metric| {
+            self.other_defaults
+                .iter()
+                .any(|other_default| other_default.priority == metric && (is_new || other_default.link > self.link))
+        };
         (metric..=u32::MAX).find(|metric| !is_taken(*metric)).unwrap_or(metric)
     }
 
     /// Returns the routes that are not from the lease, adapted to the new subnet, gateway and address. The kernel,
     /// other plugins or the container have added them.
     pub(crate) fn other_routes(&self) -> Vec<Route> {
-        let mut routes: Vec<Route> = self.routes.iter().filter(|route| !is_of(route, self.from)).cloned().collect();
+        let mut routes: Vec<Route> =
+            self.routes.iter().filter(|route| !belongs_to(route, self.from)).cloned().collect();
         for route in &mut routes {
             if is_subnet_route(route, self.from) {
                 route.dst = self.to.net().trunc();
@@ -119,7 +128,7 @@ mod tests {
             [route("0.0.0.0/0", gateway, 100, 7), route(subnet, "", 100, 0), route("10.9.0.0/16", gateway, 254, 0)]
         };
         let routes = &routes_in("10.1.0.0/24", "10.1.0.1");
-        let transition = Transition { from, to, routes, link: 3, priority: 0, rivals: &[] };
+        let transition = Transition { from, to, routes, link: 3, priority: 0, other_defaults: &[] };
         assert_eq!(
             [transition.routes_of_lease(), transition.other_routes()].concat(),
             routes_in("10.2.0.0/24", "10.2.0.1")
@@ -130,8 +139,9 @@ mod tests {
     fn a_default_route_takes_no_traffic_from_another_network() {
         let with_gateway = &binding("10.1.0.5/24", Some("10.1.0.1"));
         let metric = |from, routes: &[Route], (link, priority)| {
-            let rivals = &[DefaultRoute { link, gateway: None, family: Family::V4, priority }];
-            Transition { from, to: with_gateway, routes, link: 3, priority: 0, rivals }.routes_of_lease()[0].priority
+            let other_defaults = &[DefaultRoute { link, gateway: None, family: Family::V4, priority }];
+            Transition { from, to: with_gateway, routes, link: 3, priority: 0, other_defaults }.routes_of_lease()[0]
+                .priority
         };
         let default = &[route("0.0.0.0/0", "10.1.0.1", TABLE_MAIN, 0)];
         assert_eq!(metric(with_gateway, default, (2, 0)), 0, "it was in front of an earlier network");

@@ -7,21 +7,21 @@ use std::path::PathBuf;
 
 use nix::libc::{ESRCH, O_NONBLOCK};
 
-use crate::client::Limits;
+use crate::client::Timeouts;
 use crate::lease::Lease;
 
 /// The daemon's settings, from its command line and environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Settings {
+pub(crate) struct DaemonSettings {
     pub(crate) socket: PathBuf,
     /// Where the host's root file system is mounted, if the daemon runs in a container.
     pub(crate) host_prefix: String,
-    pub(crate) limits: Limits,
+    pub(crate) timeouts: Timeouts,
     /// Whether a plugin has started the daemon. Such a daemon exits when no lease is left.
     pub(crate) started_by_plugin: bool,
 }
 
-impl Settings {
+impl DaemonSettings {
     /// Opens a network namespace by its path on the host. Returns its inode, too.
     pub(crate) fn open_netns(&self, path: &str) -> io::Result<(File, u64)> {
         let file = File::options().read(true).custom_flags(O_NONBLOCK).open(format!("{}{path}", self.host_prefix))?;

@@ -9,14 +9,14 @@ use cni::Error;
 use system::file::{self, Access, Durability};
 use system::log;
 
-use crate::lease::{Attachment, Lease};
+use crate::lease::{Lease, LeaseOwner};
 use crate::socket::leases_directory;
 
 /// The extension of a lease file while it is being written.
 const TEMPORARY: &str = "new";
 
 /// Returns the path of an attachment's lease file.
-pub(crate) fn path(socket: &Path, attachment: &Attachment) -> PathBuf {
+pub(crate) fn path(socket: &Path, attachment: &LeaseOwner) -> PathBuf {
     leases_directory(socket).join(attachment.file_name())
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
 }
 
 /// Deletes an attachment's lease file, if it exists.
-pub(crate) fn remove(socket: &Path, attachment: &Attachment) -> Result<(), Error> {
+pub(crate) fn remove(socket: &Path, attachment: &LeaseOwner) -> Result<(), Error> {
     let path = path(socket, attachment);
     file::remove(&path).map_err(|error| file_error("delete", &path, error))
 }

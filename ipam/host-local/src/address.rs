@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_names_are_those_of_the_reference_plugin() {
+    fn file_names_match_the_reference_plugin() {
         for (text, name) in [
             ("10.1.2.3", "10.1.2.3"),
             ("::ffff:10.1.2.3", "10.1.2.3"),

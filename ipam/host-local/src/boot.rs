@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_boot_time_is_that_of_the_kernel() {
+    fn the_boot_time_matches_the_kernel() {
         let stat = fs::read_to_string("/proc/stat").expect("works");
         let btime: i64 =
             stat.lines().find_map(|line| line.strip_prefix("btime ")).expect("works").trim().parse().expect("works");

@@ -271,7 +271,7 @@ mod tests {
     use crate::file_system::HostFiles;
 
     #[test]
-    fn it_is_used_only_for_the_same_state_of_the_directory_and_the_same_boot() {
+    fn the_index_is_used_only_for_the_same_state_of_the_directory_and_the_same_boot() {
         let data = tempfile::tempdir().expect("a directory");
         let path = data.path().join("index");
         let directory = Stat { device: 1, inode: 2, modified: 3, links: 2 };
@@ -290,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_the_same_as_a_map(
+        fn the_index_finds_the_same_as_a_map(
             steps in prop::collection::vec((any::<bool>(), 1_u128..600, 1..150_u128), 0..40),
             base in prop_oneof![Just(0), Just(0xffff_0a00_0000), Just(u128::MAX - 750)],
             from in 0_u128..750,

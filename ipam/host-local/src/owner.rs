@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_content_is_that_of_the_reference_plugin() {
+    fn the_content_matches_the_reference_plugin() {
         let owner = Owner::new(" c0ffee ", "eth0");
         assert_eq!(owner.content(), "c0ffee\r\neth0");
         assert_eq!(owner.container, "c0ffee");

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_the_reference_plugin() {
+    fn defaults_match_the_reference_plugin() {
         for (subnet, text, gateway) in [
             ("10.1.2.0/24", "10.1.2.1-10.1.2.254", "10.1.2.1"),
             ("10.1.2.0/30", "10.1.2.1-10.1.2.2", "10.1.2.1"),

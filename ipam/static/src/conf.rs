@@ -23,7 +23,7 @@ impl Conf {
                 for entry in ipam.list("addresses")? {
                     ips.push(ip(entry.required_cidr("address")?, entry.ip("gateway")?));
                 }
-                ips.extend(of_arguments(request)?);
+                ips.extend(addresses_from_cni_args(request)?);
                 ips
             }
         };
@@ -56,7 +56,7 @@ fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
 
 /// Returns the addresses from the key `IP` of `CNI_ARGS`. Each gets the gateway from the key `GATEWAY` that is in its
 /// subnet.
-fn of_arguments(request: &Request) -> Result<Vec<Ip>, Error> {
+fn addresses_from_cni_args(request: &Request) -> Result<Vec<Ip>, Error> {
     let arguments = request.cni_args(&["IP", "GATEWAY"])?;
     let list =
         |key: &str| arguments.get(key).unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty());

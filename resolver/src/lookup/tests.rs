@@ -8,14 +8,14 @@ const MX: u16 = 15;
 /// A record type for private use (RFC 6895).
 const UNKNOWN: u16 = 0xff42;
 
-fn network(name: &str, lines: &str) -> Rc<Network> {
-    let mut network = Network::new(name);
+fn network(name: &str, lines: &str) -> Rc<NetworkIndex> {
+    let mut network = NetworkIndex::new(name);
     network.domain = Some("dns.podman".to_owned());
     network.replace_containers("", lines);
     Rc::new(network)
 }
 
-fn shop() -> Rc<Network> {
+fn shop() -> Rc<NetworkIndex> {
     network(
         "shop",
         "c0ffee 10.1.0.2 fd00::2 web,mail,mail.example.com,web.dns.podman,a9bcd915bbe82469\n\
@@ -24,7 +24,7 @@ fn shop() -> Rc<Network> {
 }
 
 /// The records of the response with spaces between them, its error, or the kind of forwarding.
-fn ask(networks: &[Rc<Network>], name: &str, kind: u16) -> String {
+fn ask(networks: &[Rc<NetworkIndex>], name: &str, kind: u16) -> String {
     let labels = name.split_terminator('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
     let question: Vec<u8> = labels.chain([0]).chain(kind.to_be_bytes()).chain([0, 1]).collect();
     let query = Query::parse(&[&b"id\x01\0\0\x01\0\0\0\0\0\0"[..], &question].concat(), Transport::Udp).unwrap();

@@ -50,7 +50,7 @@ fn a_child_that_exceeds_a_limit_is_killed() {
 }
 
 #[test]
-fn the_status_text_is_that_of_the_reference_plugins() {
+fn the_status_text_matches_the_reference_plugins() {
     let killed = run(&shell(&["-c", "kill -9 $$"])).unwrap();
     assert_eq!(killed.ending(), "signal: killed");
 }

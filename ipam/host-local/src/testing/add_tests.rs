@@ -32,7 +32,7 @@ pub(super) fn del(container: &str, conf: &str) -> Result<(), Error> {
 }
 
 #[test]
-fn files_are_those_of_the_reference_plugin() {
+fn files_match_the_reference_plugin() {
     let data = tempfile::tempdir().expect("a directory");
     let conf = conf(&data.path().join("made/on/demand"), DUAL, "");
     assert_eq!(addresses(&add("c0ffee", &conf)), ["10.7.0.2/29", "fd00:7::2/64"]);
