@@ -123,7 +123,8 @@ impl Config {
         }
 
         let port = file.port.unwrap_or(AGENT_PORT);
-        let (mut seeds, mut mistakes) = (Vec::new(), Vec::new());
+        let mut seeds = Vec::new();
+        let mut mistakes = Vec::new();
         for seed in Strings::split(file.seeds) {
             match parse_seed(&seed, port) {
                 Ok(host) => seeds.push(host.to_owned()),

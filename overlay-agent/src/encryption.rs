@@ -45,7 +45,8 @@ impl Encryption {
     /// Connects with the other hosts, and advertises how they reach this one.
     pub(crate) fn update(&mut self, cluster: &mut Cluster, config: &Config) {
         let Ok(tunnels) = &mut self.tunnels else { return };
-        let (hosts, is_behind_nat) = (cluster.tunnel_hosts(), self.addresses.is_behind_nat);
+        let hosts = cluster.tunnel_hosts();
+        let is_behind_nat = self.addresses.is_behind_nat;
         match tunnels.update(&hosts, &config.preshared_keys, is_behind_nat, cluster.members().is_seed()) {
             Ok(tunnel) => {
                 self.error = None;

@@ -80,7 +80,9 @@ fn encode_metrics(status: &Status) -> Result<String, std::fmt::Error> {
         refused.get_or_create(&vec![("reason", reason.clone())]).inc_by(*count);
     }
 
-    let (problems, sent, received) = (Gauge::<i64>::default(), Counter::<u64>::default(), Counter::<u64>::default());
+    let problems = Gauge::<i64>::default();
+    let sent = Counter::<u64>::default();
+    let received = Counter::<u64>::default();
     problems.set(i64::try_from(status.problems.len()).unwrap_or(i64::MAX));
     sent.inc_by(status.sent_bytes);
     received.inc_by(status.received_bytes);

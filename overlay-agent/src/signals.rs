@@ -26,7 +26,8 @@ impl Signals {
     pub fn listen() -> io::Result<Self> {
         let (sender, signals) = mpsc::unbounded_channel();
         for (kind, meaning) in [(SignalKind::hangup(), Signal::Reload), (SignalKind::terminate(), Signal::Terminate)] {
-            let (mut received, sender) = (signal(kind)?, sender.clone());
+            let mut received = signal(kind)?;
+            let sender = sender.clone();
             tokio::spawn(async move { while received.recv().await.is_some() && sender.send(meaning).is_ok() {} });
         }
         Ok(Self(signals))

@@ -213,7 +213,8 @@ impl StateDirectory {
 
     /// What an administrator should correct.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let (path, fallback) = (self.path.display(), self.fallback.display());
+        let path = self.path.display();
+        let fallback = self.fallback.display();
         if let Some(error) = &self.write_error {
             let advice = format!(
                 "make {path} a writable directory with free space. If `systemctl cat overlay-agent` shows no \

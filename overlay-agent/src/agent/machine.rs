@@ -81,7 +81,8 @@ impl Machine for RealMachine {
     }
 
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError> {
-        let (kernel, ingress) = (OverlayTables::open(STALE_TIME)?, Ingress::open(drained_path)?);
+        let kernel = OverlayTables::open(STALE_TIME)?;
+        let ingress = Ingress::open(drained_path)?;
         Ok(Dataplane::new(kernel, Box::new(Directory::unlocked()), Box::new(ingress)))
     }
 

@@ -88,7 +88,8 @@ impl<'a> Agent<'a> {
         address: SocketAddr,
         is_behind_nat: bool,
     ) -> anyhow::Result<Self> {
-        let (machine, saved) = (&process.machine, state.persistent_state());
+        let machine = &process.machine;
+        let saved = state.persistent_state();
         let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
         let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
         let probe_sockets = machine.probe_sockets();
@@ -110,8 +111,9 @@ impl<'a> Agent<'a> {
 
     /// Runs until SIGTERM, or until this host has another address.
     pub(super) async fn run(mut self) -> anyhow::Result<Exit> {
-        let (mut repair, mut tunnels, mut poll) =
-            (ticks(REPAIR_INTERVAL), ticks(TUNNEL_INTERVAL), ticks(POLL_INTERVAL));
+        let mut repair = ticks(REPAIR_INTERVAL);
+        let mut tunnels = ticks(TUNNEL_INTERVAL);
+        let mut poll = ticks(POLL_INTERVAL);
         let mut port_probes = ticks(PORT_PROBE_INTERVAL);
         loop {
             let work = tokio::select! {

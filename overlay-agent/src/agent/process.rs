@@ -59,7 +59,8 @@ impl Process {
         // Requests wait in the socket from here on. An address may come much later, and must not delay the boot.
         system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
 
-        let (config_path, names_changed) = (config_path.to_owned(), machine.watch_names());
+        let config_path = config_path.to_owned();
+        let names_changed = machine.watch_names();
         let drained_path = socket.with_extension("drained");
         Ok(Self {
             machine,

@@ -44,7 +44,8 @@ pub(super) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String
 /// Records with the addresses of an endpoint, and a part of its names and ports each.
 fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
     let Endpoint { addresses, names, ports, drained } = &record.endpoint;
-    let (mut names, mut ports) = (names.iter().cloned(), ports.iter().copied());
+    let mut names = names.iter().cloned();
+    let mut ports = ports.iter().copied();
     std::iter::from_fn(move || {
         let endpoint = Endpoint {
             addresses: addresses.clone(),

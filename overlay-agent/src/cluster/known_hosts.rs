@@ -44,7 +44,8 @@ impl KnownHosts {
     /// Marks a host as removed, which frees its host subnets.
     pub(super) fn remove(&mut self, host: KnownHost) {
         let last_heartbeat = host.last_heartbeat.max(unix_time() + REMOVAL_LEAD);
-        let (vteps, claims) = (BTreeMap::new(), BTreeMap::new());
+        let vteps = BTreeMap::new();
+        let claims = BTreeMap::new();
         self.insert(KnownHost { is_removed: true, last_heartbeat, vteps, claims, ..host });
     }
 

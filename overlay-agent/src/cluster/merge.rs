@@ -133,7 +133,8 @@ impl<'a> Owners<'a> {
         };
 
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
-        let (here, there) = (place(loser.host, this), place(winner.host, this));
+        let here = place(loser.host, this);
+        let there = place(winner.host, this);
         let winner_name = winner.record.endpoint.short_name();
         let what = format!("{address} of {id} on {here} now belongs to an endpoint on {there} ({winner_name})");
 

@@ -413,7 +413,8 @@ impl Cluster {
         for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);
             if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {
-                let (name, host) = (&claim.network.name, &self.members.this.record.name);
+                let name = &claim.network.name;
+                let host = &self.members.this.record.name;
                 let advice = format!("connect a container to the network, or run: cnm repair {name}");
                 problems.push(network_problem(vni, name, host, "this host does not publish its ports", advice));
             }

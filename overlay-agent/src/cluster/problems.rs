@@ -107,7 +107,8 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
                 && !other.definition.subnets.is_disjoint(&definition.subnets)
         });
         if let Some((host, (_, other))) = twin {
-            let (host, other) = (&host.record.name, &other.definition.name);
+            let host = &host.record.name;
+            let other = &other.definition.name;
             let what = format!("{host} has the same subnet in the network {other}, and the two are not connected");
             let advice = "for one network, use the same name on all hosts (in a Compose file, set `name:` of the \
                           network); for two, use different subnets";

@@ -161,7 +161,9 @@ pub(crate) struct Member {
 impl Member {
     /// A host without networks.
     pub(super) fn new(address: SocketAddr, record: HostRecord) -> Self {
-        let (networks, endpoints, claims) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let networks = BTreeMap::new();
+        let endpoints = BTreeMap::new();
+        let claims = BTreeMap::new();
         Self { address, record, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
     }
 

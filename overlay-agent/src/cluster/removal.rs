@@ -22,7 +22,8 @@ impl Cluster {
         let Self { members, schedule, .. } = self;
         let wanted = wanted.trim();
         let is_named = |host: &&KnownHost| {
-            let (name, address) = (&host.name, host.address);
+            let name = &host.name;
+            let address = host.address;
             let names =
                 [name.clone(), address.to_string(), address.ip().to_string(), format!("{name} ({})", address.ip())];
             names.iter().any(|name| name.eq_ignore_ascii_case(wanted))

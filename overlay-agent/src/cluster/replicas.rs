@@ -105,7 +105,8 @@ impl Replicas {
 
     /// The live hosts, except `this` one at its current or its previous address.
     pub(super) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
-        let (address, id) = (this.address, this.record.id);
+        let address = this.address;
+        let id = this.record.id;
         let alive = self.hosts().filter(move |host| host.address != address && self.is_alive(host.address));
         alive.filter(move |host| host.record.id != id || self.is_lasting(host.address))
     }

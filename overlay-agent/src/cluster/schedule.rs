@@ -41,7 +41,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new() -> Self {
-        let (ticks, next_write) = (ticks(CHECK_INTERVAL), Instant::now() + WRITE_INTERVAL);
+        let ticks = ticks(CHECK_INTERVAL);
+        let next_write = Instant::now() + WRITE_INTERVAL;
         Self {
             wake: Arc::default(),
             ticks,

@@ -80,7 +80,8 @@ impl Subscriptions {
     /// Begins to receive the endpoints of a network.
     pub(super) async fn visit(&mut self, vni: Vni, local: LocalNetwork, members: &Members) -> anyhow::Result<()> {
         let gossip = Instance::start(&members.port, vni, members.this.address, self.wake.clone()).await?;
-        let (complete, admitted) = (Instant::now(), VecDeque::new());
+        let complete = Instant::now();
+        let admitted = VecDeque::new();
         self.networks
             .insert(vni, Subscription { gossip, local, is_visitor: true, has_joined: false, complete, admitted });
         Ok(())

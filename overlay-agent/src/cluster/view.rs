@@ -55,7 +55,8 @@ impl View {
         changed: &ChangedEndpoints,
         local: &LocalNetwork,
     ) -> Option<()> {
-        let (remote, addresses) = (self.remote.get_mut(&vni)?, self.addresses.get_mut(&vni)?);
+        let remote = self.remote.get_mut(&vni)?;
+        let addresses = self.addresses.get_mut(&vni)?;
         let vtep = host.networks.get(&vni)?.vtep;
         let endpoints = host.endpoints.get(&vni).filter(|_| remote.vteps.contains(&vtep))?;
         let is_mac_taken = changed.iter().any(|(mac, previous)| {

@@ -139,7 +139,8 @@ impl RoutingMesh for Ingress {
         local: &LocalNetworks,
         kernel: &OverlayTables,
     ) -> Result<BTreeSet<String>, KernelError> {
-        let (mut links, mut networks) = (Vec::new(), BTreeSet::new());
+        let mut links = Vec::new();
+        let mut networks = BTreeSet::new();
         for name in names {
             let Some(link) = self.linux.link(Netns::Host, &LinkName::Name(name.clone()))? else { continue };
             let Some((_, network)) = local.iter().find(|(vni, _)| kernel.bridge(**vni) == Some(link.master)) else {
@@ -147,8 +148,8 @@ impl RoutingMesh for Ingress {
             };
 
             // The plugin may have published the ports a moment ago.
-            let (addresses, device) =
-                (BTreeSet::from_iter(container_addresses(&link)), self.device(Some(link.master))?);
+            let addresses = BTreeSet::from_iter(container_addresses(&link));
+            let device = self.device(Some(link.master))?;
             self.read_held_ports()?;
             if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
                 networks.insert(network.definition.name.clone());

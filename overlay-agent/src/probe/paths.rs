@@ -214,7 +214,8 @@ async fn measure(
     timeout: Duration,
     with_mtu: bool,
 ) -> io::Result<Measurement> {
-    let (sockets, Path { agent, vtep, size, gateway, .. }) = (&*sockets, path);
+    let sockets = &*sockets;
+    let Path { agent, vtep, size, gateway, .. } = path;
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(0).await else {
         let fault = match gateway {

@@ -91,14 +91,16 @@ impl Pinger {
     /// # Errors
     /// Without the capability `CAP_NET_RAW`.
     pub(crate) fn open(sockets: &dyn ProbeSockets, destination: Destination, timeout: Duration) -> io::Result<Self> {
-        let (socket, address) = (sockets.open_icmp(destination)?, destination.address);
+        let socket = sockets.open_icmp(destination)?;
+        let address = destination.address;
         socket.forbid_fragments(address)?;
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
     /// The round-trip time of echo requests of `size` bytes with the IP header. `None` without a reply.
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
-        let (address, first) = (self.address, self.number);
+        let address = self.address;
+        let first = self.number;
         self.exchange(size, |packet| Some(reply_number(packet, address)?.wrapping_sub(first) as usize)).await
     }
 
@@ -110,7 +112,8 @@ impl Pinger {
             }
             self.echo(0).await?;
 
-            let (mut largest, mut too_large) = (self.ip_header() + ECHO_HEADER, size);
+            let mut largest = self.ip_header() + ECHO_HEADER;
+            let mut too_large = size;
             while too_large - largest > 1 {
                 let middle = largest.midpoint(too_large);
                 if self.echo(middle).await.is_some() { largest = middle } else { too_large = middle }

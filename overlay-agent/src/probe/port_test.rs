@@ -64,7 +64,8 @@ impl Probe {
         let port = u16::from_be_bytes(*packet.get(2..)?.first_chunk()?);
         let (test, rest) = packet.get(2 * HEADER..)?.split_first_chunk()?;
         let &[a, b, c, d, kind] = rest.first_chunk()?;
-        let (target, size) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
+        let target = u16::from_be_bytes([a, b]);
+        let size = u16::from_be_bytes([c, d]);
         Some((Self { test: u64::from_be_bytes(*test), target, size, is_response: kind != 0 }, port))
     }
 }
@@ -210,7 +211,8 @@ struct Path {
 impl Path {
     /// Tests the port. `agent` is that of its host.
     async fn test(mut self, port: &Port, agent: SocketAddr) -> Option<TestedPort> {
-        let (start, address) = (Instant::now(), self.address);
+        let start = Instant::now();
+        let address = self.address;
         if self.socket.connect(address).await.is_err() {
             return Some(closed(address));
         }
@@ -254,7 +256,8 @@ impl Path {
             self.send(size).await;
         }
 
-        let (end, mut answered) = (Instant::now() + pause, Vec::new());
+        let end = Instant::now() + pause;
+        let mut answered = Vec::new();
         while let Ok(Some(size)) = timeout_at(end, self.responses.recv()).await {
             answered.push(size);
             if Some(&size) >= sizes.last() {
@@ -272,7 +275,8 @@ impl Path {
         arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
 
         // Each round also tries the next size. Only its repeated loss ends the search, so other losses do no harm.
-        let (mut upper, mut losses) = (limit, 0);
+        let mut upper = limit;
+        let mut losses = 0;
         while arrived < limit && losses < 4 {
             let step = (upper - arrived).div_ceil(SIZES).max(1);
             let larger = (1..=SIZES).map(|number| (arrived + number * step).min(limit));

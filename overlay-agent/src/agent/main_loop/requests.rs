@@ -113,7 +113,8 @@ impl Agent<'_> {
             return pending.respond(Response::Refused { error: local_problem(msg, advice) });
         }
 
-        let (host, subnets) = (self.process.config.name.clone(), self.cluster.leave());
+        let host = self.process.config.name.clone();
+        let subnets = self.cluster.leave();
         self.state.save_claims(&self.cluster);
         pending.respond_after(LEAVE_TIME, Response::Removed { host, subnets });
     }

@@ -142,7 +142,9 @@ impl Kernel {
             state.create_overlay(vni);
         }
 
-        let (name, bridge, mac) = (network_name(vni), state.overlays[&vni].bridge.index, mac_of(ip));
+        let name = network_name(vni);
+        let bridge = state.overlays[&vni].bridge.index;
+        let mac = mac_of(ip);
         let alias = Owner::new(&name, container_id(ip), "eth0").alias(&[IpNet::new(ip, 16).unwrap()]);
         let port = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
         state.apply(Change::SetLocal(port.index, Entry::Port { mac }), Some(vni));
@@ -154,7 +156,9 @@ impl Kernel {
     pub(in crate::agent) fn disconnect(&self, vni: Vni, ip: IpAddr) {
         let mut state = self.state();
         let overlay = state.overlays.get_mut(&vni).unwrap();
-        let (port, bridge, mac) = (overlay.ports.remove(&ip).unwrap(), overlay.bridge.index, mac_of(ip));
+        let port = overlay.ports.remove(&ip).unwrap();
+        let bridge = overlay.bridge.index;
+        let mac = mac_of(ip);
         let is_last = overlay.ports.is_empty();
 
         state.apply(Change::Delete(bridge, Entry::Neighbour { ip, mac }), Some(vni));
@@ -221,7 +225,8 @@ impl KernelState {
     }
 
     fn create_overlay(&mut self, vni: Vni) {
-        let (alias, local) = (Owner::network_alias(&network_name(vni)), self.vtep());
+        let alias = Owner::network_alias(&network_name(vni));
+        let local = self.vtep();
         let bridge = self.new_link(LinkKind::Bridge { vlan_filtering: false }, alias.clone());
         let bridge = Link { mac: Some(mac_of(gateway(vni, self.host))), ..bridge };
 

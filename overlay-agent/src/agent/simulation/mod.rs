@@ -106,7 +106,9 @@ impl Simulation {
         self.kill(host).await;
         self.kernels[host].state().is_on = true;
 
-        let (lan, kernels, names) = (self.lan.clone(), self.kernels.clone(), self.names[host].clone());
+        let lan = self.lan.clone();
+        let kernels = self.kernels.clone();
+        let names = self.names[host].clone();
         let machine = Box::new(SimulatedMachine { host, lan, kernels, names });
         // A child process of another test may hold the lock of the previous socket until it executes its binary.
         self.starts += 1;
@@ -114,7 +116,8 @@ impl Simulation {
         let (signals, received) = mpsc::unbounded_channel();
         let process = Process::start(machine, &self.write_config(host), &socket, Signals(received)).await.unwrap();
 
-        let (client, state) = (process.server.client(), self.state_directory(host));
+        let client = process.server.client();
+        let state = self.state_directory(host);
         let (stalls, mut stalled) = mpsc::unbounded_channel();
         let task = spawn_local(async move {
             let fallback = state.with_extension("fallback");

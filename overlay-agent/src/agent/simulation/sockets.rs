@@ -48,7 +48,8 @@ impl Sockets {
     fn route(&self, to: IpAddr, bridge: Option<u32>, mut size: usize) -> Option<usize> {
         let IpAddr::V4(ip) = to else { return None };
         let host = usize::from(ip.octets()[if bridge.is_some() { 2 } else { 3 }]).checked_sub(1)?;
-        let (own, other) = (&self.kernels[self.host], self.kernels.get(host)?);
+        let own = &self.kernels[self.host];
+        let other = self.kernels.get(host)?;
         if let Some(bridge) = bridge {
             let vni = own.state().network_of(bridge)?;
             size += Vxlan::overhead(to) as usize;
@@ -69,7 +70,9 @@ impl Sockets {
     /// Lets the kernel of another host answer an echo request.
     fn echo(&self, request: &[u8], to: SocketAddr, bridge: Option<u32>, inbox: &Inbox) {
         let Some(host) = self.route(to.ip(), bridge, IP_HEADER.len() + request.len()) else { return };
-        let (lan, own, other) = (&self.lan, address(self.host), address(host));
+        let lan = &self.lan;
+        let own = address(self.host);
+        let other = address(host);
         let reply = [&IP_HEADER[..], &[0], &request[1..]].concat();
         for arrival in lan.arrivals(own, other, lan.when_running(own, Instant::now())) {
             for back in lan.arrivals(other, own, arrival) {
@@ -82,7 +85,8 @@ impl Sockets {
     fn send_udp(&self, payload: &[u8], to: SocketAddr) {
         let packet = [&IP_HEADER[..], &[0; 2], &to.port().to_be_bytes(), &[0; 4], payload].concat();
         let Some(host) = self.route(to.ip(), None, packet.len()) else { return };
-        let (state, own) = (self.kernels[host].state(), address(self.host));
+        let state = self.kernels[host].state();
+        let own = address(self.host);
         let packet = (packet, SocketAddr::new(own, 0));
         for listener in state.listeners.iter().filter_map(Weak::upgrade).filter(|_| !state.drops_vxlan) {
             self.lan.carry(own, to.ip(), &packet, &listener);
