@@ -55,7 +55,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
                 // A host that gets its previous address back has nothing to correct.
                 let has_returned =
                     process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
-                process.previous_address = (!has_returned).then(|| (address.ip(), Instant::now()));
+                process.previous_address = if has_returned { None } else { Some((address.ip(), Instant::now())) };
                 is_behind_nat = false;
             }
         }

@@ -58,7 +58,11 @@ impl Encryption {
 
     /// Says why this host cannot take part in a network, if that is encrypted. `host` is its name.
     pub(crate) fn refuse(&self, check: &Check, host: &str) -> Option<Problem> {
-        let reason = self.tunnels.as_ref().err().filter(|_| check.definition.encrypted)?;
+        if !check.definition.encrypted {
+            return None;
+        }
+
+        let reason = self.tunnels.as_ref().err()?;
         let what = format!("this host cannot encrypt it: {reason}");
         let advice = "correct that, then run: systemctl restart overlay-agent";
         Some(network_problem(check.vni, &check.definition.name, host, &what, advice))

@@ -38,7 +38,9 @@ impl From<SocketAddr> for OwnAddresses {
 impl OwnAddresses {
     /// The address by which the other agents know this one.
     pub(crate) fn advertised(&self) -> SocketAddr {
-        let tunnel = self.tunnel.filter(|_| self.is_behind_nat);
-        SocketAddr::new(tunnel.unwrap_or(self.outside.ip()), self.outside.port())
+        match self.tunnel {
+            Some(tunnel) if self.is_behind_nat => SocketAddr::new(tunnel, self.outside.port()),
+            _ => SocketAddr::new(self.outside.ip(), self.outside.port()),
+        }
     }
 }

@@ -71,7 +71,9 @@ impl RoundTrips {
             (vtep, if time.abs_diff(written) > JITTER + written / 50 { time } else { written })
         });
         let steady: BTreeMap<IpAddr, Duration> = steady.filter(|(_, time)| *time > JITTER).collect();
-        std::mem::replace(&mut self.0, steady) != self.0
+        let has_changed = self.0 != steady;
+        self.0 = steady;
+        has_changed
     }
 
     fn of(&self, vtep: IpAddr) -> Duration {
@@ -152,7 +154,8 @@ pub(crate) fn change_remote(
         let changed = changes.iter().filter(|((changed_vni, _), _)| changed_vni == vni);
         let new = changed.clone().filter_map(|((_, mac), _)| entry(remote.get(vni)?.endpoints.get(mac)?, round_trips));
         let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?, round_trips));
-        let (old, new): (Vec<_>, Vec<_>) = (old.collect(), new.collect());
+        let old: Vec<RemoteEntry> = old.collect();
+        let new: Vec<RemoteEntry> = new.collect();
         if !(old.is_empty() && new.is_empty()) {
             files.change_remote(&network.definition.name, &old, &new)?;
         }

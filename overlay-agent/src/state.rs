@@ -161,7 +161,8 @@ impl StateDirectory {
         let Some(saved) = self.claims.get_mut(&check.vni) else { return };
         let tunnel = check.local_source.map(|source| SavedTunnel { address: check.local, source }).or(saved.tunnel);
         if saved.host_subnets.as_ref() != host_subnets || saved.tunnel != tunnel {
-            (saved.host_subnets, saved.tunnel) = (host_subnets.cloned(), tunnel);
+            saved.host_subnets = host_subnets.cloned();
+            saved.tunnel = tunnel;
             self.save(StateFile::Claim(check.vni));
         }
     }

@@ -44,8 +44,11 @@ impl Dataplane {
     /// Advertises what is new on this host. Also writes the containers of the other hosts, unless the notifications in
     /// `received` say that only containers of this host have changed.
     pub(super) async fn update(&mut self, received: Option<&Received>, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let followed = received.map(|received| self.kernel.update_local(received, cluster.remote()));
-        let mut networks = match followed.transpose()?.flatten() {
+        let updated = match received {
+            Some(received) => self.kernel.update_local(received, cluster.remote())?,
+            None => None,
+        };
+        let mut networks = match updated {
             Some(networks) => networks,
             None => self.write_all_remote(cluster)?,
         };
@@ -122,7 +125,9 @@ impl Dataplane {
         self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
         let named = names::change_remote(&*self.names, &self.local, changes, cluster.remote(), &self.round_trips);
-        failures.extend(named.err().map(|error| error.to_string()));
+        if let Err(error) = named {
+            failures.push(error.to_string());
+        }
         for failure in failures {
             warn!("{failure}; the agent tries it again within ten seconds");
         }
@@ -151,6 +156,8 @@ impl Dataplane {
     }
 
     fn note_failure(&mut self, result: Result<(), KernelError>) {
-        self.failures.extend(result.err().map(|error| error.to_string()));
+        if let Err(error) = result {
+            self.failures.insert(error.to_string());
+        }
     }
 }

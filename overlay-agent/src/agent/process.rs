@@ -89,12 +89,16 @@ impl Process {
 
     /// Reads the configuration file again, and returns whether it is valid. If not, the old configuration stays.
     pub(super) fn reload(&mut self) -> bool {
-        let config = Config::read(&self.config_path);
-        let Ok(config) = config.inspect_err(|error| warn!("the old configuration is still used: {error:#}")) else {
-            return false;
-        };
-        info!("the configuration was read again");
-        self.config = config;
-        true
+        match Config::read(&self.config_path) {
+            Ok(config) => {
+                info!("the configuration was read again");
+                self.config = config;
+                true
+            }
+            Err(error) => {
+                warn!("the old configuration is still used: {error:#}");
+                false
+            }
+        }
     }
 }

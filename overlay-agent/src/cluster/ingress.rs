@@ -14,8 +14,13 @@ const MAX_HOST_BITS: u8 = 20;
 
 /// The IPv4 ingress addresses of a host in a network, if that has `ingress` and the host has a host subnet.
 pub(super) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
-    // All hosts must choose the same subnet. That with the fewest host subnets leaves the most addresses.
-    let divided = claim.network.host_prefixes.iter().filter(|_| claim.network.ingress);
+    if !claim.network.ingress {
+        return None;
+    }
+
+    // All hosts must choose the same subnet. The subnet with the fewest host subnets leaves the most addresses per
+    // host.
+    let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
     let (bits, subnet) = divided.min().filter(|(bits, _)| *bits <= MAX_HOST_BITS)?;
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;

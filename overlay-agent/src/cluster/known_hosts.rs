@@ -102,7 +102,9 @@ impl KnownHosts {
             is_same && host.last_heartbeat >= absent.last_heartbeat
         });
         if !is_outdated {
-            self.0.retain(|_, host| !absent.is_removed || host.id.is_none() || host.id != absent.id);
+            if absent.is_removed && absent.id.is_some() {
+                self.0.retain(|_, host| host.id != absent.id);
+            }
             self.insert(absent.clone());
         }
     }

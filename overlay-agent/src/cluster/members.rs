@@ -98,7 +98,9 @@ impl Members {
 
         self.port.set_keys(config.keys.clone());
         self.seeds.replace(config.seeds.clone());
-        std::mem::replace(&mut self.this.record.name, config.name.clone()) != config.name
+        let has_changed = self.this.record.name != config.name;
+        self.this.record.name.clone_from(&config.name);
+        has_changed
     }
 
     /// Copies what the other hosts advertise. Returns whether it has changed.
@@ -167,7 +169,10 @@ impl Members {
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
         };
         known.expire();
-        std::mem::replace(&mut this.absent, absent) != this.absent
+
+        let has_changed = this.absent != absent;
+        this.absent = absent;
+        has_changed
     }
 
     /// Notes the seeds that are hosts of the cluster.
@@ -197,7 +202,10 @@ impl Members {
         }
         let lower = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
         let advertised = self.catalog.without(lower.map(|host| &host.catalog));
-        std::mem::replace(&mut self.this.catalog, advertised) != self.this.catalog
+
+        let has_changed = self.this.catalog != advertised;
+        self.this.catalog = advertised;
+        has_changed
     }
 
     /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether there were
@@ -276,8 +284,10 @@ impl Members {
 
     /// The address of another host in the tunnels, if both have WireGuard.
     pub(crate) fn tunnel_address_of(&self, host: &Member) -> Option<IpAddr> {
-        let has_tunnels = self.this.record.tunnel.is_some() && host.record.tunnel.is_some();
-        host.record.id.filter(|_| has_tunnels).map(|id| tunnel_address(id).into())
+        if self.this.record.tunnel.is_none() || host.record.tunnel.is_none() {
+            return None;
+        }
+        Some(tunnel_address(host.record.id?).into())
     }
 
     /// The hosts that are down since the last day, or still have host subnets.
@@ -304,7 +314,7 @@ impl Members {
                 None => is_recent && upgrade::is_first_version(host.version.as_deref()),
             }
         };
-        (!self.known.iter().any(differs)).then(|| self.addresses.outside.ip())
+        if self.known.iter().any(differs) { None } else { Some(self.addresses.outside.ip()) }
     }
 
     /// The host subnets of this host.

@@ -66,8 +66,9 @@ fn select_members<'a>(
     let mut members: Vec<(&Member, &NetworkRecord)> =
         other_hosts.iter().filter_map(|host| Some((*host, host.networks.get(&vni)?))).collect();
     for (host, network) in &members {
-        let difference = Difference::find(&local.definition, &network.definition);
-        problems.extend(difference.map(|difference| difference.problem(vni, name, &host.record.name)));
+        if let Some(difference) = Difference::find(&local.definition, &network.definition) {
+            problems.push(difference.problem(vni, name, &host.record.name));
+        }
     }
 
     let definitions = members.iter().map(|(_, network)| &network.definition).chain([&local.definition]);

@@ -110,7 +110,8 @@ impl Cluster {
         let schedule = Schedule::new();
         let mut members =
             Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
-        (members.catalog, members.proven_seeds) = (state.catalog, state.proven_seeds);
+        members.catalog = state.catalog;
+        members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })
     }
@@ -140,7 +141,10 @@ impl Cluster {
             || checked.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
             || self.view.is_outdated;
-        let checked = checked.filter(|_| !reads_all).unwrap_or_else(Instant::now);
+        let checked = match checked {
+            Some(time) if !reads_all => time,
+            _ => Instant::now(),
+        };
 
         if reads_all {
             if self.members.read().await {
@@ -186,7 +190,8 @@ impl Cluster {
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
-        schedule.needs_write |= members.remember() | members.merge_catalogs();
+        schedule.needs_write |= members.remember();
+        schedule.needs_write |= members.merge_catalogs();
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
@@ -215,7 +220,8 @@ impl Cluster {
         let networks = self.subscriptions.records(&self.claims);
         let claims = self.claims.iter().map(|(vni, claim)| (vni, claim.clone())).collect();
         self.view.is_outdated |= this.networks != networks || this.claims != claims;
-        (this.networks, this.claims) = (networks, claims);
+        this.networks = networks;
+        this.claims = claims;
 
         self.members.write().await;
         self.claims.mark_announced(Instant::now());
@@ -324,7 +330,10 @@ impl Cluster {
 
     /// Applies the seeds, the keys and the name of a new configuration.
     pub fn reload(&mut self, config: &Config) {
-        self.schedule.needs_write |= self.members.reload(config) && !self.subscriptions.networks.is_empty();
+        let has_new_name = self.members.reload(config);
+        if has_new_name && !self.subscriptions.networks.is_empty() {
+            self.schedule.needs_write = true;
+        }
     }
 
     /// Advertises how the other hosts reach this one through WireGuard.
@@ -384,8 +393,11 @@ impl Cluster {
     /// published its networks.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let is_merged = self.subscriptions.is_published && self.has_merged_all_networks() && !self.view.is_outdated;
-        let hosts = self.members.others().filter(|_| is_merged);
-        let complete = hosts.filter(|host| self.subscriptions.has_all_endpoints_of(host));
+        if !is_merged {
+            return BTreeSet::new();
+        }
+
+        let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
         // A host that has left its last network lists no tunnel address. As a rule, it was that of its agent.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))

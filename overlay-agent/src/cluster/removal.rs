@@ -71,7 +71,9 @@ impl Cluster {
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
         // The claims of others are dated between the removal and now.
-        if self.own_removal.replace(removed) != Some(removed) && self.claims.demote(removed.max(unix_time())) {
+        let is_new_removal = self.own_removal != Some(removed);
+        self.own_removal = Some(removed);
+        if is_new_removal && self.claims.demote(removed.max(unix_time())) {
             self.schedule.request_write();
         }
     }

@@ -170,7 +170,8 @@ impl Replicas {
 
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
-            let complete = (is_new && is_complete(state)).then(|| decode::<HostRecord>(state.get(HOST)?)).flatten();
+            let complete =
+                if is_new && is_complete(state) { state.get(HOST).and_then(decode::<HostRecord>) } else { None };
             let Some(record) = complete.as_ref().or(copy.map(|replica| &replica.host.record)) else { continue };
             let rank = (record.epoch, last_heartbeat);
             if newest.get(&address).is_none_or(|(highest, ..)| rank > *highest) {
@@ -193,7 +194,9 @@ impl Replicas {
         if heartbeat > last.number {
             *last = Heartbeat { number: heartbeat, arrived: now };
             let has_returned = now - contact.last_heartbeat >= HEARTBEAT_TIMEOUT;
-            contact.alive_since = contact.alive_since.filter(|_| !has_returned).or(Some(now));
+            if has_returned || contact.alive_since.is_none() {
+                contact.alive_since = Some(now);
+            }
             contact.last_heartbeat = now;
             contact.first_heartbeat.get_or_insert(now);
             contact.forgotten = false;
@@ -214,7 +217,8 @@ impl Replicas {
 
         let mut endpoints = BTreeMap::new();
         if let Some(previous) = self.hosts.remove(&address) {
-            (host.endpoints, endpoints) = (previous.host.endpoints, previous.endpoints);
+            host.endpoints = previous.host.endpoints;
+            endpoints = previous.endpoints;
             host.endpoints.retain(|vni, _| host.networks.contains_key(vni));
             endpoints.retain(|vni, _| host.networks.contains_key(vni));
         }
@@ -242,8 +246,9 @@ impl Replicas {
             let id = ChitchatId::new(address.to_string(), network.generation, address);
             let state = states.get(&id);
             let Some(state) = state.filter(|state| is_complete(state)) else {
-                let is_missing = is_alive && !state.is_some_and(is_joining);
-                progress.missing.extend(is_missing.then_some(address));
+                if is_alive && !state.is_some_and(is_joining) {
+                    progress.missing.push(address);
+                }
                 continue;
             };
 

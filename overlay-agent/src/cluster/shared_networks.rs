@@ -71,7 +71,10 @@ impl Cluster {
     /// The network in the catalog, unless this host has a claim in it. Then its file may have been deleted, of which
     /// the agent is not told.
     fn created_elsewhere(&self, name: &str) -> Option<&OverlayDefinition> {
-        self.members.catalog.get(name).filter(|_| self.claims.iter().all(|(_, claim)| claim.network.name != name))
+        if self.claims.iter().any(|(_, claim)| claim.network.name == name) {
+            return None;
+        }
+        self.members.catalog.get(name)
     }
 }
 

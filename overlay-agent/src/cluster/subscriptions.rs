@@ -156,12 +156,15 @@ impl Subscriptions {
                 continue;
             }
 
-            let only = Some(&changed_hosts).filter(|_| !of_all_hosts);
+            let only = if of_all_hosts { None } else { Some(&changed_hosts) };
             let progress = network.gossip.read(|states| members.replicas.copy_endpoints(vni, states, only)).await;
             for (address, changed) in &progress.changed {
-                let host = members.replicas.get(*address).filter(|_| *address != members.this.address);
-                let applied = host.and_then(|host| view.apply_remote(vni, host, changed, &network.local));
-                view.is_outdated |= applied.is_none();
+                match members.replicas.get(*address) {
+                    Some(host) if *address != members.this.address => {
+                        view.apply_remote(vni, host, changed, &network.local)
+                    }
+                    _ => view.is_outdated = true,
+                }
             }
 
             if of_all_hosts {

@@ -46,24 +46,28 @@ impl View {
         }
     }
 
-    /// Applies changed endpoints of another host. `None` if that needs a rebuild, because the host is not in the view,
-    /// or two endpoints have the same address.
-    pub(super) fn apply_remote(
-        &mut self,
-        vni: Vni,
-        host: &Member,
-        changed: &ChangedEndpoints,
-        local: &LocalNetwork,
-    ) -> Option<()> {
-        let remote = self.remote.get_mut(&vni)?;
-        let addresses = self.addresses.get_mut(&vni)?;
-        let vtep = host.networks.get(&vni)?.vtep;
-        let endpoints = host.endpoints.get(&vni).filter(|_| remote.vteps.contains(&vtep))?;
+    /// Applies the changed endpoints of another host. Marks the view as outdated instead if that host is not in the
+    /// view, or if two endpoints have the same address.
+    pub(super) fn apply_remote(&mut self, vni: Vni, host: &Member, changed: &ChangedEndpoints, local: &LocalNetwork) {
+        let is_applied = self.try_apply_remote(vni, host, changed, local);
+        self.is_outdated |= !is_applied;
+    }
+
+    /// Does the work of [`View::apply_remote`]. Returns `false` if the view needs a rebuild.
+    fn try_apply_remote(&mut self, vni: Vni, host: &Member, changed: &ChangedEndpoints, local: &LocalNetwork) -> bool {
+        let Some(remote) = self.remote.get_mut(&vni) else { return false };
+        let Some(addresses) = self.addresses.get_mut(&vni) else { return false };
+        let Some(vtep) = host.networks.get(&vni).map(|network| network.vtep) else { return false };
+        let Some(endpoints) = host.endpoints.get(&vni) else { return false };
+        if !remote.vteps.contains(&vtep) {
+            return false;
+        }
+
         let is_mac_taken = changed.iter().any(|(mac, previous)| {
             local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
         });
         if is_mac_taken || !replace_addresses(changed, endpoints, addresses) {
-            return None;
+            return false;
         }
 
         for mac in changed.keys() {
@@ -77,7 +81,7 @@ impl View {
                 changes.entry((vni, *mac)).or_insert(previous);
             }
         }
-        Some(())
+        true
     }
 
     /// Applies a change of this host's endpoints.

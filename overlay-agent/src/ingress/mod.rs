@@ -156,7 +156,8 @@ impl RoutingMesh for Ingress {
                 links.push(link);
             }
         }
-        self.drained.add(&links).map(|()| networks)
+        self.drained.add(&links)?;
+        Ok(networks)
     }
 
     fn add_local(
@@ -314,7 +315,9 @@ impl Ingress {
         let mut routes = BTreeMap::new();
         for network in networks {
             for route in self.linux.routes(Netns::Host, network.link)? {
-                if let Some(gateway) = route.gateway.filter(|_| is_ingress_address(route.dst.addr())) {
+                if let Some(gateway) = route.gateway
+                    && is_ingress_address(route.dst.addr())
+                {
                     routes.insert((network.vni, gateway), route);
                 }
             }
@@ -346,7 +349,9 @@ impl Ingress {
             }
         }
 
-        (self.written, self.problems, self.is_cleared) = (ports, problems, networks.is_empty());
+        self.written = ports;
+        self.problems = problems;
+        self.is_cleared = networks.is_empty();
         Ok(())
     }
 

@@ -42,7 +42,10 @@ impl PortChanges {
 
         while let Some((first, last)) = self.range {
             self.range = match timeout_at(last + RANGE_PAUSE, self.notifications.changed()).await {
-                Ok(received) => received.map(|_| (first.elapsed() < RANGE_TIMEOUT).then(|| (first, Instant::now())))?,
+                Ok(received) => {
+                    received?;
+                    if first.elapsed() < RANGE_TIMEOUT { Some((first, Instant::now())) } else { None }
+                }
                 Err(_) => None,
             };
         }

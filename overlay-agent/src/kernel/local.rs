@@ -41,7 +41,9 @@ pub(super) fn follow(
             tables.entries.swap_remove(position);
         }
         // Others were learnt from packets, for example before ADD created the static entry.
-        tables.entries.extend((exists && changed.is_static()).then_some(changed));
+        if exists && changed.is_static() {
+            tables.entries.push(changed);
+        }
     }
     true
 }

@@ -172,7 +172,11 @@ impl OverlayTables {
         received: &Received,
         remote: &RemoteNetworks,
     ) -> Result<Option<LocalNetworks>, KernelError> {
-        let Some(entries) = self.local.take().filter(|_| !received.lost) else { return Ok(None) };
+        let Some(entries) = self.local.take() else { return Ok(None) };
+        if received.lost {
+            return Ok(None);
+        }
+
         let mut tables = self.read_links(entries)?;
         if !local::follow(&mut tables, received, &self.devices, remote) {
             return Ok(None);
@@ -200,11 +204,11 @@ impl OverlayTables {
             return Vec::new();
         }
         let generation = self.host.firewall_generation();
-        if std::mem::replace(&mut self.generation, generation) == generation {
-            Vec::new()
-        } else {
-            self.write_senders()
+        if generation == self.generation {
+            return Vec::new();
         }
+        self.generation = generation;
+        self.write_senders()
     }
 
     fn write_senders(&mut self) -> Vec<String> {

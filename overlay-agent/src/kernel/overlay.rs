@@ -139,7 +139,9 @@ impl Overlay<'_> {
             }
         }
 
-        if let (Some(mac), false) = (self.bridge.mac, self.gateways.is_empty()) {
+        if let Some(mac) = self.bridge.mac
+            && !self.gateways.is_empty()
+        {
             endpoints.entry(mac).or_default().addresses.extend(self.gateways.iter().map(IpNet::addr));
         }
         endpoints

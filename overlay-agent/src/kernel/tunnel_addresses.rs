@@ -61,16 +61,22 @@ impl TunnelAddresses {
 /// The first of the `original`, the current, and any other address that the device can use. `None` if there is none.
 fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
     let is_present = |address: &IpAddr| addresses.iter().any(|(_, net)| net.addr() == *address);
-    let of_interface = addresses.iter().filter(|(link, _)| *link == vxlan.underlay).map(|(_, net)| net.addr());
-    let mut replacements = of_interface.chain((vxlan.underlay == 0).then_some(host_address)).filter(is_present);
+    if let Some(address) = original.into_iter().chain([vxlan.local]).find(is_present) {
+        return Some(address);
+    }
 
-    original.into_iter().chain([vxlan.local]).find(is_present).or_else(|| {
-        replacements.find(|address| {
-            let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-            // With the address of the host, the packets of an encrypted network would be sent in clear text.
-            let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
-            address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
-        })
+    let of_interface = addresses.iter().filter(|(link, _)| *link == vxlan.underlay);
+    let mut replacements: Vec<IpAddr> = of_interface.map(|(_, net)| net.addr()).collect();
+    let is_bound = vxlan.underlay != 0;
+    if !is_bound && is_present(&host_address) {
+        replacements.push(host_address);
+    }
+
+    replacements.into_iter().find(|address| {
+        let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        // With the host's underlay address, the packets of an encrypted network would be sent in clear text.
+        let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
+        address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
     })
 }
 

@@ -99,7 +99,9 @@ impl Results {
             for (vni, definition) in &networks {
                 let is_known =
                     |problem: &Problem| problem.vni == Some(*vni) && problem.host.as_ref() == Some(&host.name);
-                if let Some(fault) = find_fault(definition, &tested).filter(|_| !status.problems.iter().any(is_known)) {
+                if let Some(fault) = find_fault(definition, &tested)
+                    && !status.problems.iter().any(is_known)
+                {
                     status.problems.push(fault.problem(*vni, definition, &host.name, tested.address.ip()));
                 }
             }

@@ -112,8 +112,8 @@ impl Paths {
                 let size = packet_size(&network.definition, record.vtep);
                 let path = Path { agent: host.address, vni, vtep: record.vtep, size, gateway };
                 let state = previous.remove(&path).unwrap_or_default();
-                let (host, is_alive) = (host.record.name.clone(), members.is_alive(host));
-                self.paths.insert(path, PathState { host, is_alive, ..state });
+                let is_alive = members.is_alive(host);
+                self.paths.insert(path, PathState { host: host.record.name.clone(), is_alive, ..state });
             }
         }
     }
@@ -247,7 +247,10 @@ async fn measure_mtu(
     timeout: Duration,
 ) -> io::Result<Option<usize>> {
     let outside = Pinger::open(sockets, vtep.into(), timeout)?.path_mtu(size).await;
-    let (None, Some(gateway)) = (outside, gateway) else { return Ok(outside) };
+    if outside.is_some() {
+        return Ok(outside);
+    }
+    let Some(gateway) = gateway else { return Ok(None) };
 
     // In the overlay, the pings find dropped packets, but not fragmented ones.
     let overhead = Vxlan::overhead(vtep) as usize;

@@ -167,7 +167,9 @@ pub(crate) async fn test(
         listeners.spawn(async move {
             loop {
                 let (probe, _) = listener.receive().await;
-                if let Some(sender) = senders.get(usize::from(probe.target)).filter(|_| probe.is_response) {
+                if probe.is_response
+                    && let Some(sender) = senders.get(usize::from(probe.target))
+                {
                     // Fails if the test of this port has ended.
                     let _ = sender.send(probe.size);
                 }
@@ -287,7 +289,8 @@ impl Path {
             match answered.iter().copied().max().filter(|size| *size > arrived) {
                 Some(size) => {
                     upper = sizes.iter().copied().find(|other| *other > size).unwrap_or(limit);
-                    (arrived, losses) = (size, 0);
+                    arrived = size;
+                    losses = 0;
                 }
                 // Without any response, the other agent may only be slow.
                 None => losses += usize::from(answered.contains(&CONTROL_SIZE)),

@@ -274,7 +274,8 @@ impl<D: Datagrams> Worker<D> {
     /// Sends a datagram without a message, by which another process learns the session of this one.
     async fn send_empty(&mut self, to: SocketAddr, session: u64) {
         // The address of a process that has not sent anything yet is only known from others.
-        let hello = Hello::new(self.address, Some(to).filter(|_| session != 0)).encode();
+        let seen = if session == 0 { None } else { Some(to) };
+        let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
@@ -316,9 +317,11 @@ impl<D: Datagrams> Worker<D> {
             if !is_tunnel_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
-                statistics
-                    .public_addresses
-                    .extend(hello.seen.map(|seen| seen.ip()).filter(|seen| *seen != self.address.ip()));
+                if let Some(seen) = hello.seen
+                    && seen.ip() != self.address.ip()
+                {
+                    statistics.public_addresses.insert(seen.ip());
+                }
             }
         }
 

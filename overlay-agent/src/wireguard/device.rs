@@ -73,7 +73,11 @@ impl Device {
         // its own.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
-        changes.extend(self.mtu()?.filter(|mtu| *mtu != link.mtu).map(|mtu| Change::Mtu(name.clone(), mtu)));
+        if let Some(mtu) = self.mtu()?
+            && mtu != link.mtu
+        {
+            changes.push(Change::Mtu(name.clone(), mtu));
+        }
         if !link.up {
             changes.push(Change::Up(name.clone(), true));
         }
@@ -97,7 +101,10 @@ impl Device {
     fn mtu(&mut self) -> Result<Option<u32>, KernelError> {
         let addresses = self.linux.all_addresses(Netns::Host)?;
         let index = addresses.iter().find(|(_, net)| net.addr() == self.endpoint.ip()).map(|(index, _)| *index);
-        let link = index.map(|index| self.linux.link(Netns::Host, &LinkName::Index(index))).transpose()?.flatten();
+        let link = match index {
+            Some(index) => self.linux.link(Netns::Host, &LinkName::Index(index))?,
+            None => None,
+        };
         // Packets do not leave by lo, which has the address if the host has several uplinks.
         let link = match link.filter(|link| link.name != "lo") {
             None => self.linux.default_link(Netns::Host)?,

@@ -186,7 +186,9 @@ fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec
         endpoints.extend(observed);
     }
     // Behind different NATs, two hosts can have the same address.
-    endpoints.extend(Some(host.tunnel.endpoint).filter(|endpoint| *endpoint != this.endpoint));
+    if host.tunnel.endpoint != this.endpoint {
+        endpoints.push(host.tunnel.endpoint);
+    }
     endpoints.dedup();
     endpoints
 }

@@ -127,7 +127,8 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            self.last_status = (!check.claim && check.fixed_subnets().is_empty()).then(|| check.clone());
+            let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
+            self.last_status = if can_claim_later { Some(check.clone()) } else { None };
 
             self.prepare(check, host_subnets.as_ref());
         }

@@ -219,7 +219,10 @@ impl KernelState {
     /// Whether this host can send packets to the gateway of another host in a network, and accepts those from it.
     pub(super) fn exchanges_with(&self, vni: Vni, host: usize, vtep: IpAddr) -> bool {
         let tunnel = Entry::Tunnel { mac: mac_of(gateway(vni, host)), vtep };
-        let Some(overlay) = self.overlays.get(&vni).filter(|_| !self.drops_vxlan) else { return false };
+        if self.drops_vxlan {
+            return false;
+        }
+        let Some(overlay) = self.overlays.get(&vni) else { return false };
         overlay.senders.contains(&vtep)
             && overlay.entries.get(&tunnel.into()).is_some_and(|listed| listed.entry == tunnel)
     }

@@ -87,8 +87,11 @@ impl Sockets {
         let Some(host) = self.route(to.ip(), None, packet.len()) else { return };
         let state = self.kernels[host].state();
         let own = address(self.host);
+        if state.drops_vxlan {
+            return;
+        }
         let packet = (packet, SocketAddr::new(own, 0));
-        for listener in state.listeners.iter().filter_map(Weak::upgrade).filter(|_| !state.drops_vxlan) {
+        for listener in state.listeners.iter().filter_map(Weak::upgrade) {
             self.lan.carry(own, to.ip(), &packet, &listener);
         }
     }
