@@ -12,6 +12,8 @@ const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 /// How many connections must have another source address than that of the agent, until it uses another one.
 const MAX_UPLINK_ATTEMPTS: usize = 32;
+/// The port of the discard service. Any port would do for a route lookup.
+const DISCARD_PORT: u16 = 9;
 
 /// Finds the address of this host: the configured one, or that from which it reaches the first seed.
 ///
@@ -62,7 +64,7 @@ fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
         let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
         // connect(2) of a UDP socket sends no packet.
-        socket.connect((to, 9)).ok()?;
+        socket.connect((to, DISCARD_PORT)).ok()?;
         Some(socket.local_addr().ok()?.ip()).filter(|source| !source.is_loopback())
     })
 }

@@ -101,16 +101,25 @@ impl OverlayDefinition {
     /// The first setting that another definition of the network contradicts, with the value here and the one there.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<(String, String, String)> {
-        let pairs = self.settings().into_iter().zip(other.settings());
-        let settings = pairs.filter_map(|((setting, here), (_, there))| Some((setting.to_owned(), here?, there?)));
-        let options = self.options.iter().zip(&other.options).flat_map(|(here, there)| {
-            here.keys().chain(there.keys()).map(move |name| {
-                let [here, there] =
-                    [here, there].map(|options| options.get(name).map_or("the default", String::as_str));
-                (format!("option `{name}`"), here.to_owned(), there.to_owned())
-            })
-        });
-        settings.chain(options).find(|(_, here, there)| here != there)
+        for ((setting, here), (_, there)) in self.settings().into_iter().zip(other.settings()) {
+            if let Some(here) = here
+                && let Some(there) = there
+                && here != there
+            {
+                return Some((setting.to_owned(), here, there));
+            }
+        }
+
+        let options = self.options.as_ref()?;
+        let other_options = other.options.as_ref()?;
+        for name in options.keys().chain(other_options.keys()) {
+            let here = options.get(name).map_or("the default", String::as_str);
+            let there = other_options.get(name).map_or("the default", String::as_str);
+            if here != there {
+                return Some((format!("option `{name}`"), here.to_owned(), there.to_owned()));
+            }
+        }
+        None
     }
 
     /// What must be the same on all hosts. A value is `None` if the host has not said it.

@@ -24,9 +24,16 @@ pub(super) struct Entry {
     network: Option<OverlayDefinition>,
 }
 
-/// Of two definitions of a network, the one with the greater value wins, whatever their versions.
-pub(super) fn safety(network: &OverlayDefinition) -> (bool, bool) {
-    (network.is_internal() == Some(true), network.encrypted)
+/// How well a definition protects its containers. The safer of two definitions wins, whatever their versions.
+/// `is_internal` is compared first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Safety {
+    is_internal: bool,
+    is_encrypted: bool,
+}
+
+pub(super) fn safety(network: &OverlayDefinition) -> Safety {
+    Safety { is_internal: network.is_internal() == Some(true), is_encrypted: network.encrypted }
 }
 
 impl Catalog {

@@ -53,7 +53,7 @@ pub use members::Members;
 pub use records::KnownHost;
 pub(crate) use records::Member;
 use schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
-use subscriptions::{JOIN_TIMEOUT, Subscriptions};
+use subscriptions::{JOIN_TIMEOUT, ReadScope, Subscriptions};
 pub use view::Changes;
 use view::View;
 
@@ -153,7 +153,8 @@ impl Cluster {
             }
             self.schedule.needs_write |= self.members.raise_epoch();
         }
-        self.subscriptions.read(reads_all, &mut self.members, &mut self.view).await;
+        let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
+        self.subscriptions.read(scope, &mut self.members, &mut self.view).await;
 
         if self.schedule.remembered.is_none_or(|time| time.elapsed() >= REMEMBER_INTERVAL) {
             self.schedule.remembered = Some(Instant::now());

@@ -1,26 +1,20 @@
 //! What `cnm overlay` and the log report about the hosts of the cluster.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;
 use crate::host::is_tunnel_address;
 use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
-use crate::transport::Rejection;
+use crate::transport::{Rejection, Statistics};
 
 /// The problems with other hosts and with the seeds.
 pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     let statistics = members.statistics();
-    let mut problems = Vec::new();
-
-    // Until a host has reached its cluster, that may have any containers.
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
-    let has_cluster = members.other_machines().any(|host| !members.is_unreachable(host.address))
-        || seeds
-            .iter()
-            .filter_map(|(_, address)| *address)
-            .any(|address| members.is_own_address(address) || members.proven_seeds.contains(&address));
+    let has_cluster = has_found_cluster(members, &seeds);
+    let mut problems = Vec::new();
 
     for ip in statistics.senders_with(Rejection::WrongKey) {
         let host = describe(members, ip);
@@ -35,21 +29,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         problems.push(host_problem(&host, msg, "install the same version of overlay-agent on all hosts"));
     }
 
-    for host in members.others() {
-        let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
-        let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
-        // Hosts with WireGuard are known by their address in the tunnels instead, and are reached through them.
-        if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
-            continue;
-        }
-
-        let host = describe(members, host.address.ip());
-        let msg =
-            format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
-        let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; or \
-                      connect the hosts by a VPN, and set `address` to their addresses there";
-        problems.push(host_problem(&host, msg, advice));
-    }
+    problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
         if members.replicas.is_lasting(host.address) {
@@ -65,11 +45,47 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         problems.push(host_problem(&members.this.record.name, msg, advice));
     }
 
+    // A missing seed is only a warning once this host has found its cluster. Before, containers may be unreachable.
+    problems
+        .extend(seed_problems(members, seeds).into_iter().map(|problem| Problem { warning: has_cluster, ..problem }));
+    problems
+}
+
+/// Whether this host reaches another host, is a seed itself, or has a seed that once belonged to the cluster.
+fn has_found_cluster(members: &Members, seeds: &[(String, Option<SocketAddr>)]) -> bool {
+    let mut seed_addresses = seeds.iter().filter_map(|(_, address)| *address);
+    members.other_machines().any(|host| !members.is_unreachable(host.address))
+        || seed_addresses.any(|address| members.is_own_address(address) || members.proven_seeds.contains(&address))
+}
+
+/// Returns a problem for each host whose containers are unreachable because it is behind NAT.
+fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for host in members.others() {
+        let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
+        let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
+        // Hosts with WireGuard are known by their address in the tunnels instead, and are reached through them.
+        if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
+            continue;
+        }
+
+        let host = describe(members, host.address.ip());
+        let msg =
+            format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
+        let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; or \
+                      connect the hosts by a VPN, and set `address` to their addresses there";
+        problems.push(host_problem(&host, msg, advice));
+    }
+    problems
+}
+
+/// Returns a problem for each seed whose name cannot be resolved, or that is needed and does not answer.
+fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) -> Vec<Problem> {
+    let mut problems = Vec::new();
     for (seed, address) in seeds {
-        let problem = |msg: String, advice: &str| Problem { warning: has_cluster, ..host_problem(&seed, msg, advice) };
         let Some(address) = address else {
             let advice = "correct `seeds` in the configuration, or add the name to the DNS or /etc/hosts";
-            problems.push(problem(format!("seed {seed}: the host name cannot be resolved"), advice));
+            problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
         // A seed that was never in the cluster may be in another part of it, behind a firewall.
@@ -84,7 +100,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
                 "check that overlay-agent runs there with the same key, and that UDP port {port} is open; if the host is \
                  gone, delete it from `seeds`"
             );
-            problems.push(problem(format!("seed {seed} does not answer"), &advice));
+            problems.push(host_problem(&seed, format!("seed {seed} does not answer"), advice));
         }
     }
     problems

@@ -78,24 +78,45 @@ impl Cluster {
     }
 }
 
+/// Where a definition was found. Among otherwise equal definitions, the later variant wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    /// The catalog. Possibly no host has this definition any more.
+    Catalog,
+    /// The claim of a host that has no VXLAN device for the network.
+    IdleHost,
+    /// The claim of a host that has the network's VXLAN device.
+    ActiveHost,
+}
+
 impl Members {
     /// The best definition of a network among those of the other hosts and the `stored` one.
     fn find_network(&self, name: &str, stored: Option<&OverlayDefinition>) -> Option<OverlayDefinition> {
-        let claimed = self.known.iter().flat_map(|host| {
-            host.claims.values().map(|claim| (&claim.network, Some(host.vteps.contains_key(&claim.network.vni))))
+        let mut candidates = Vec::new();
+        for host in self.known.iter() {
+            for claim in host.claims.values().filter(|claim| claim.network.name == name) {
+                let holder =
+                    if host.vteps.contains_key(&claim.network.vni) { Holder::ActiveHost } else { Holder::IdleHost };
+                candidates.push((&claim.network, holder));
+            }
+        }
+        if let Some(network) = stored {
+            candidates.push((network, Holder::Catalog));
+        }
+
+        let best = candidates.into_iter().min_by_key(|(network, holder)| {
+            // A host that has the network from a configuration file knows neither its creator nor its options.
+            let completeness = (network.creator.is_some(), network.options.is_some());
+            (Reverse((safety(network), network.version, completeness, *holder)), *network)
         });
-        // Of equally new ones, the stored one is the last: no host may have it any more.
-        let all = claimed.filter(|(network, _)| network.name == name).chain(stored.map(|network| (network, None)));
-        let best = all.min_by_key(|(network, is_used)| {
-            // A host that has the network from a file does not know how it was created.
-            let is_complete = (network.creator.is_some(), network.options.is_some());
-            (Reverse((safety(network), network.version, is_complete, *is_used)), *network)
-        });
-        best.map(|(network, _)| network.clone()).or_else(|| {
-            let mut networks = self.others().flat_map(|host| &host.networks);
-            let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
-            Some(OverlayDefinition::new(*vni, &record.definition))
-        })
+        if let Some((network, _)) = best {
+            return Some(network.clone());
+        }
+
+        // No host advertises a definition, so derive one from the links of any host.
+        let mut networks = self.others().flat_map(|host| &host.networks);
+        let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
+        Some(OverlayDefinition::new(*vni, &record.definition))
     }
 }
 

@@ -34,6 +34,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
 const MAX_ASKED_HOSTS: usize = 3;
 
+/// Whose endpoints [`Subscriptions::read`] copies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadScope {
+    AllHosts,
+    /// Only the hosts that have advertised a change since the last read.
+    ChangedHosts,
+}
+
 /// The subscriptions of this host.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
@@ -149,14 +157,17 @@ impl Subscriptions {
     }
 
     /// Copies the endpoints of all hosts, or only of those that have advertised a change, and adds them to `view`.
-    pub(super) async fn read(&mut self, of_all_hosts: bool, members: &mut Members, view: &mut View) {
+    pub(super) async fn read(&mut self, scope: ReadScope, members: &mut Members, view: &mut View) {
         for (&vni, network) in &mut self.networks {
             let changed_hosts = network.gossip.take_changed_hosts();
-            if changed_hosts.is_empty() && !of_all_hosts {
+            if changed_hosts.is_empty() && scope == ReadScope::ChangedHosts {
                 continue;
             }
 
-            let only = if of_all_hosts { None } else { Some(&changed_hosts) };
+            let only = match scope {
+                ReadScope::AllHosts => None,
+                ReadScope::ChangedHosts => Some(&changed_hosts),
+            };
             let progress = network.gossip.read(|states| members.replicas.copy_endpoints(vni, states, only)).await;
             for (address, changed) in &progress.changed {
                 match members.replicas.get(*address) {
@@ -167,9 +178,8 @@ impl Subscriptions {
                 }
             }
 
-            if of_all_hosts {
-                let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
-                network.ask_for_endpoints(&progress.missing, knows_hosts);
+            if scope == ReadScope::AllHosts {
+                network.ask_for_endpoints(&progress.missing, members);
             }
         }
     }
@@ -220,8 +230,10 @@ impl Subscriptions {
 impl Subscription {
     /// Asks some of the hosts whose endpoints are `missing`, and joins the network when none are.
     ///
-    /// Until this agent `knows_hosts`, none are missing. Its containers wait for them, but an ADD does not.
-    fn ask_for_endpoints(&mut self, missing: &[SocketAddr], knows_hosts: bool) {
+    /// `missing` is also empty while this agent does not know the other hosts yet. A network with containers then waits
+    /// before it joins. A visitor joins at once, so that its ADD is not delayed.
+    fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
+        let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {
             self.complete = Instant::now();
         }

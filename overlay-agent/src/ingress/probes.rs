@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
+use nix::libc::{BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tracing::debug;
 
@@ -20,6 +21,8 @@ const MAX_UNREAD: usize = 64;
 
 const SYN: u8 = 2;
 const RST: u8 = 4;
+/// The offset of the flags in a TCP header.
+const FLAGS_OFFSET: usize = 13;
 
 /// An address of this host in an overlay, from which probes are sent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,25 +171,25 @@ impl SynSocket {
             let mut packet = [0; 80];
             let (_, sender) = self.raw.recv_from(&mut packet).ok()?;
             // Raw IPv4 sockets receive the IP header, too. Its length is in its first byte.
-            let segment = &packet[if sender.is_ipv4() { usize::from(packet[0] & 15) * 4 } else { 0 }..];
-            Some((SocketAddr::new(sender.ip(), u16::from_be_bytes([segment[0], segment[1]])), segment[13]))
+            let ip_header_length = if sender.is_ipv4() { usize::from(packet[0] & 0x0f) * 4 } else { 0 };
+            let segment = &packet[ip_header_length..];
+            let source_port = u16::from_be_bytes([segment[0], segment[1]]);
+            Some((SocketAddr::new(sender.ip(), source_port), segment[FLAGS_OFFSET]))
         })
     }
 }
 
 /// A socket filter for the segments to one port. Without it, a raw socket receives all TCP packets to its address.
 fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
-    const LOAD_X_IP_HEADER_LENGTH: u16 = 0xb1;
-    const LOAD_X: u16 = 0x01;
-    const LOAD_HALF_WORD_BEHIND_X: u16 = 0x48;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
+    const DESTINATION_PORT_OFFSET: u32 = 2;
+    // Register X gets the offset of the TCP header: the length of the IPv4 header, or 0 for IPv6.
+    let load_offset = if address.is_ipv4() { BPF_LDX | BPF_B | BPF_MSH } else { BPF_LDX | BPF_IMM };
     [
-        SockFilter::new(if address.is_ipv4() { LOAD_X_IP_HEADER_LENGTH } else { LOAD_X }, 0, 0, 0),
-        SockFilter::new(LOAD_HALF_WORD_BEHIND_X, 0, 0, 2),
-        SockFilter::new(JUMP_IF_EQUAL, 0, 1, address.port().into()),
-        SockFilter::new(RETURN, 0, 0, u32::MAX),
-        SockFilter::new(RETURN, 0, 0, 0),
+        SockFilter::new(load_offset as u16, 0, 0, 0),
+        SockFilter::new((BPF_LD | BPF_H | BPF_IND) as u16, 0, 0, DESTINATION_PORT_OFFSET),
+        SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, 1, address.port().into()),
+        SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),
+        SockFilter::new(BPF_RET as u16, 0, 0, 0),
     ]
 }
 

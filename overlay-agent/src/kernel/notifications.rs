@@ -15,6 +15,8 @@ use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
+/// The offset of `ndm_state` in `struct ndmsg`.
+const NDM_STATE_OFFSET: usize = 8;
 
 /// Subscribes to what can matter to an overlay.
 ///
@@ -59,7 +61,7 @@ fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);
         let is_forwarding = payload.first().copied().map(i32::from) == Some(AF_BRIDGE);
-        let is_permanent = payload.get(8..).map_or(0, read_u16) & NUD_PERMANENT != 0;
+        let is_permanent = payload.get(NDM_STATE_OFFSET..).map_or(0, read_u16) & NUD_PERMANENT != 0;
         !is_entry || is_forwarding || is_permanent || kind == RTM_DELNEIGH
     })
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::fault::{Fault, packet_size};
 use super::ping::Pinger;
-use super::port_test;
+use super::port_test::{self, PortTarget};
 use super::sockets::ProbeSockets;
 use crate::cluster::Members;
 use crate::networks::{LinkSettings, LocalNetworks, Vni};
@@ -22,8 +22,8 @@ use crate::upgrade;
 /// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The networks that use each VXLAN port, by that port and the address of its host's agent.
-type Targets = BTreeMap<(SocketAddr, SocketAddr), Vec<(Vni, LinkSettings)>>;
+/// The networks that use each tested VXLAN port.
+type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
 /// What is to be probed.
 pub(crate) struct Plan {
@@ -57,11 +57,14 @@ impl Plan {
             for (vni, network) in local {
                 if let Some(record) = host.networks.get(vni) {
                     let address = SocketAddr::new(record.vtep, network.definition.port);
-                    targets.entry((address, host.address)).or_default().push((*vni, network.definition.clone()));
+                    let target = PortTarget { address, agent: host.address };
+                    targets.entry(target).or_default().push((*vni, network.definition.clone()));
                 }
             }
             if targets.len() == count {
-                targets.insert((SocketAddr::new(host.address.ip(), VXLAN_PORT), host.address), Vec::new());
+                // The hosts have no network in common yet, so test the default port.
+                let address = SocketAddr::new(host.address.ip(), VXLAN_PORT);
+                targets.insert(PortTarget { address, agent: host.address }, Vec::new());
             }
         }
     }
@@ -92,7 +95,7 @@ impl Results {
             host.round_trip_seconds = measured.or(host.round_trip_seconds);
         }
 
-        for (((_, agent), networks), tested) in self.targets.into_iter().zip(self.ports) {
+        for ((PortTarget { agent, .. }, networks), tested) in self.targets.into_iter().zip(self.ports) {
             // An agent that was stopped or got no CPU time has not answered, whether the port is open or not.
             let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };

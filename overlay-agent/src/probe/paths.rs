@@ -57,6 +57,13 @@ struct Path {
     gateway: Option<Destination>,
 }
 
+/// What a measurement finds out about a path.
+#[derive(Clone, Copy)]
+enum Extent {
+    RoundTrip,
+    RoundTripAndMtu,
+}
+
 /// The result of a measurement.
 #[derive(Debug, Clone, Copy, Default)]
 struct Measurement {
@@ -125,7 +132,8 @@ impl Paths {
             if self.started.len() < MAX_RUNNING && self.started.insert(path) {
                 let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
                 let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-                let measurement = measure(sockets.clone(), path, timeout, state.mtu_due <= now);
+                let extent = if state.mtu_due <= now { Extent::RoundTripAndMtu } else { Extent::RoundTrip };
+                let measurement = measure(sockets.clone(), path, timeout, extent);
                 // Without CAP_NET_RAW, nothing can be measured.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
             }
@@ -212,7 +220,7 @@ async fn measure(
     sockets: Arc<dyn ProbeSockets>,
     path: Path,
     timeout: Duration,
-    with_mtu: bool,
+    extent: Extent,
 ) -> io::Result<Measurement> {
     let sockets = &*sockets;
     let Path { agent, vtep, size, gateway, .. } = path;
@@ -235,7 +243,10 @@ async fn measure(
     }
 
     let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-    let mtu = if with_mtu { measure_mtu(sockets, path, timeout).await? } else { None };
+    let mtu = match extent {
+        Extent::RoundTripAndMtu => measure_mtu(sockets, path, timeout).await?,
+        Extent::RoundTrip => None,
+    };
     let fault = mtu.filter(|mtu| *mtu < size).map(Fault::Mtu);
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }

@@ -10,6 +10,7 @@ use tokio::time::{self, Instant};
 
 use super::checksum::checksum;
 use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
+use super::{IPV4_HEADER, IPV6_HEADER};
 
 /// How often a request is sent, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
@@ -173,7 +174,7 @@ impl Pinger {
     }
 
     const fn ip_header(&self) -> usize {
-        if self.address.is_ipv4() { 20 } else { 40 }
+        if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER }
     }
 }
 

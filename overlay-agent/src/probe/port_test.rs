@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
 use super::sockets::{ProbeSocket, ProbeSockets};
+use super::{IPV4_HEADER, IPV6_HEADER};
 use crate::transport::Port;
 
 /// How long a test may take. `cnm` waits for five seconds.
@@ -38,8 +39,19 @@ const MIN_SIZE: u16 = 80;
 const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 /// The largest MTU that is tried.
 pub(crate) const MAX_MTU: u16 = 9216;
-/// The length of a UDP header, and that of a VXLAN header.
-const HEADER: usize = 8;
+/// In how many rounds the next larger size must be lost before the MTU search ends.
+const MAX_LOSSES: usize = 4;
+const UDP_HEADER: usize = 8;
+const VXLAN_HEADER: usize = 8;
+
+/// A port of another host that is to be tested.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PortTarget {
+    /// The other host's tunnel address and VXLAN port.
+    pub(crate) address: SocketAddr,
+    /// The address of the other host's agent, which answers the probes.
+    pub(crate) agent: SocketAddr,
+}
 
 /// A probe, or the response to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,13 +68,13 @@ impl Probe {
     /// The UDP payload. It begins like a VXLAN packet without a VNI, which VXLAN devices drop.
     fn encode(self) -> Vec<u8> {
         let [target, size] = [self.target, self.size].map(u16::to_be_bytes);
-        [&[0; HEADER][..], &self.test.to_be_bytes(), &target, &size, &[self.is_response.into()]].concat()
+        [&[0; VXLAN_HEADER][..], &self.test.to_be_bytes(), &target, &size, &[self.is_response.into()]].concat()
     }
 
     /// Decodes a UDP packet, and returns it with its destination port.
     fn decode(packet: &[u8]) -> Option<(Self, u16)> {
         let port = u16::from_be_bytes(*packet.get(2..)?.first_chunk()?);
-        let (test, rest) = packet.get(2 * HEADER..)?.split_first_chunk()?;
+        let (test, rest) = packet.get(UDP_HEADER + VXLAN_HEADER..)?.split_first_chunk()?;
         let &[a, b, c, d, kind] = rest.first_chunk()?;
         let target = u16::from_be_bytes([a, b]);
         let size = u16::from_be_bytes([c, d]);
@@ -88,7 +100,8 @@ impl Listener {
 
     fn open(sockets: &dyn ProbeSockets, family: Domain, test: u64) -> io::Result<Self> {
         // IPv4 sockets also receive the IP header, to which no probe adds options.
-        let offset = if family == Domain::IPV4 { 20 } else { 0 } + 2 * HEADER as u32;
+        let ip_header = if family == Domain::IPV4 { IPV4_HEADER } else { 0 };
+        let offset = (ip_header + UDP_HEADER + VXLAN_HEADER) as u32;
         let step = |code: u32, jf, k| SockFilter::new(code as u16, 0, jf, k);
         let filter = [
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, offset),
@@ -104,7 +117,8 @@ impl Listener {
         let mut packet = [0; 128];
         loop {
             let Ok((length, sender)) = self.socket.receive(&mut packet).await else { continue };
-            let udp = packet[..length].get(if sender.is_ipv4() { 20 } else { 0 }..).unwrap_or_default();
+            let ip_header = if sender.is_ipv4() { IPV4_HEADER } else { 0 };
+            let udp = packet[..length].get(ip_header..).unwrap_or_default();
             if let Some((probe, port)) = Probe::decode(udp).filter(|(probe, _)| probe.test == self.test) {
                 return (probe, SocketAddr::new(sender.ip(), port));
             }
@@ -149,11 +163,7 @@ async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
 
 /// Tests ports, each with the address of the agent on its host. A port has no result if this process lacks the
 /// capability `CAP_NET_RAW`, or CPU time.
-pub(crate) async fn test(
-    sockets: &dyn ProbeSockets,
-    port: &Port,
-    targets: &[(SocketAddr, SocketAddr)],
-) -> Vec<Option<TestedPort>> {
+pub(crate) async fn test(sockets: &dyn ProbeSockets, port: &Port, targets: &[PortTarget]) -> Vec<Option<TestedPort>> {
     if targets.is_empty() {
         return Vec::new();
     }
@@ -181,7 +191,7 @@ pub(crate) async fn test(
     }
 
     let mut running = Vec::new();
-    for ((&(address, agent), responses), target) in targets.iter().zip(receivers).zip(0..) {
+    for ((&PortTarget { address, agent }, responses), target) in targets.iter().zip(receivers).zip(0..) {
         let probe = Probe { test, target, size: 0, is_response: false };
         let path = sockets.open_udp(address.ip()).map(|socket| Path { socket, address, probe, responses });
         let port = port.clone();
@@ -242,9 +252,9 @@ impl Path {
     }
 
     async fn send(&self, size: u16) {
-        let headers = if self.address.is_ipv4() { 20 } else { 40 } + HEADER;
+        let ip_header = if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
         let mut payload = Probe { size, ..self.probe }.encode();
-        payload.resize(usize::from(size) - headers, 0);
+        payload.resize(usize::from(size) - ip_header - UDP_HEADER, 0);
         // The first attempt fails if the kernel reports an ICMP error of a previous probe.
         if self.socket.send(&payload).await.is_err() {
             let _ = self.socket.send(&payload).await;
@@ -279,7 +289,7 @@ impl Path {
         // Each round also tries the next size. Only its repeated loss ends the search, so other losses do no harm.
         let mut upper = limit;
         let mut losses = 0;
-        while arrived < limit && losses < 4 {
+        while arrived < limit && losses < MAX_LOSSES {
             let step = (upper - arrived).div_ceil(SIZES).max(1);
             let larger = (1..=SIZES).map(|number| (arrived + number * step).min(limit));
             let mut sizes: Vec<u16> = [arrived + 1].into_iter().chain(larger).collect();

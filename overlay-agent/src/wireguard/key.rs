@@ -14,6 +14,13 @@ pub(crate) type Fingerprint = u64;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
+/// Whose order of keys decides when two hosts have several keys in common.
+#[derive(Clone, Copy)]
+pub(super) enum KeyOrder {
+    ThisHost,
+    OtherHost,
+}
+
 impl PresharedKeys {
     /// Derives them from the keys of the cluster.
     pub(crate) fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
@@ -34,13 +41,14 @@ impl PresharedKeys {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
-    /// The first key that another host has, too. While the cluster's key is being rotated, the hosts can have several:
-    /// `is_first` says that the order of this host counts, not that of the other one.
-    pub(super) fn common(&self, offered: &[Fingerprint], is_first: bool) -> Option<[u8; KEY_SIZE]> {
-        let first = if is_first {
-            self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint))
-        } else {
-            offered.iter().find_map(|offer| self.0.iter().find(|(fingerprint, _)| fingerprint == offer))
+    /// Returns the first key that another host has `offered`, too. During a key rotation, the hosts have several keys
+    /// in common, so both must search them in the same host's `order`.
+    pub(super) fn common(&self, offered: &[Fingerprint], order: KeyOrder) -> Option<[u8; KEY_SIZE]> {
+        let first = match order {
+            KeyOrder::ThisHost => self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint)),
+            KeyOrder::OtherHost => {
+                offered.iter().find_map(|offer| self.0.iter().find(|(fingerprint, _)| fingerprint == offer))
+            }
         };
         first.map(|(_, key)| *key)
     }
@@ -59,16 +67,19 @@ mod tests {
         let [old, new, other] = [[1; KEY_SIZE], [2; KEY_SIZE], [3; KEY_SIZE]];
         let steps = [vec![old], vec![old, new], vec![new, old], vec![new]].map(|keys| PresharedKeys::new(&keys));
         for (one, two) in steps.iter().zip(&steps[1..]).chain(steps.iter().zip(&steps)) {
-            let chosen = one.common(&two.fingerprints(), true);
+            let chosen = one.common(&two.fingerprints(), KeyOrder::ThisHost);
             assert!(chosen.is_some());
-            assert_eq!(chosen, two.common(&one.fingerprints(), false));
-            assert_eq!(one.common(&two.fingerprints(), false), two.common(&one.fingerprints(), true));
+            assert_eq!(chosen, two.common(&one.fingerprints(), KeyOrder::OtherHost));
+            assert_eq!(
+                one.common(&two.fingerprints(), KeyOrder::OtherHost),
+                two.common(&one.fingerprints(), KeyOrder::ThisHost)
+            );
         }
         assert_eq!(
-            steps[3].common(&steps[0].fingerprints(), true),
+            steps[3].common(&steps[0].fingerprints(), KeyOrder::ThisHost),
             None,
             "a host with only the old key cannot connect"
         );
-        assert_eq!(steps[3].common(&PresharedKeys::new(&[other]).fingerprints(), false), None);
+        assert_eq!(steps[3].common(&PresharedKeys::new(&[other]).fingerprints(), KeyOrder::OtherHost), None);
     }
 }

@@ -23,7 +23,7 @@ use crate::host::{HostId, tunnel_address};
 use device::Device;
 pub(crate) use host::{Tunnel, TunnelHost};
 pub(crate) use key::PresharedKeys;
-use plan::{OwnHost, Planner};
+use plan::{OwnHost, Planner, UnknownPeers};
 
 /// The WireGuard device of this host, and its peers.
 pub(crate) struct Tunnels {
@@ -56,7 +56,8 @@ impl Tunnels {
         let (public_key, peers) = self.device.restore()?;
         let age = self.started.elapsed();
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
-        let plan = self.planner.plan(&this, hosts, &peers, age < STALE_TIME, age);
+        let unknown_peers = if age < STALE_TIME { UnknownPeers::Keep } else { UnknownPeers::Remove };
+        let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
         if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use wireguard::{Peer, PeerChange, PublicKey};
 
 use super::host::TunnelHost;
-use super::key::PresharedKeys;
+use super::key::{KeyOrder, PresharedKeys};
 use crate::host::{HostId, tunnel_address};
 
 /// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
@@ -29,6 +29,14 @@ pub(super) struct OwnHost<'a> {
     pub(super) endpoint: SocketAddr,
     pub(super) is_behind_nat: bool,
     pub(super) keys: &'a PresharedKeys,
+}
+
+/// What happens to WireGuard peers that belong to no known host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnknownPeers {
+    /// The peers stay, because the agent has just started and does not know all hosts yet.
+    Keep,
+    Remove,
 }
 
 /// What is known about the connections with other hosts.
@@ -57,16 +65,13 @@ pub(super) struct Plan {
 }
 
 impl Planner {
-    /// Compares the peers of the device with the other hosts, and returns the changes. `now` is the time since any
-    /// moment.
-    ///
-    /// `keeps_unknown`: peers that are not in `hosts` stay, because this process does not know all hosts yet.
+    /// Compares the device's peers with the other hosts, and returns the changes. `now` is a monotonic time.
     pub(super) fn plan(
         &mut self,
         this: &OwnHost<'_>,
         hosts: &[TunnelHost],
         peers: &BTreeMap<PublicKey, Peer>,
-        keeps_unknown: bool,
+        unknown_peers: UnknownPeers,
         now: Duration,
     ) -> Plan {
         let mut plan = Plan::default();
@@ -75,11 +80,12 @@ impl Planner {
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // Without a common key, the host is removed: it does not have the new key of the cluster.
-            let Some(key) = this.keys.common(&host.tunnel.keys, this.id < host.id) else { continue };
+            let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
+            // A host without a common key lacks the cluster's new key, so its peer is removed.
+            let Some(key) = this.keys.common(&host.tunnel.keys, order) else { continue };
             let peer = peers.get(&host.tunnel.public_key);
-            let keepalive = if host.has_traffic || host.is_behind_nat || this.is_behind_nat { KEEPALIVE } else { 0 };
-            let endpoint = self.choose_endpoint(this, host, hosts, peer, keepalive > 0, now);
+            let keepalive = if needs_connection(this, host) { KEEPALIVE } else { 0 };
+            let endpoint = self.choose_endpoint(this, host, hosts, peer, now);
             let relay = self.find_relay(this, host, hosts, peer);
             plan.relay = plan.relay.or(relay);
             relayed.entry(relay.unwrap_or(host.id)).or_default().insert(tunnel_address(host.id));
@@ -96,7 +102,8 @@ impl Planner {
         }
 
         let stale = peers.keys().filter(|key| {
-            let is_kept = keeps_unknown && !hosts.iter().any(|host| host.tunnel.public_key == **key);
+            let is_kept =
+                unknown_peers == UnknownPeers::Keep && !hosts.iter().any(|host| host.tunnel.public_key == **key);
             !required.contains_key(key) && !is_kept
         });
         plan.changes = stale.map(|key| (*key, PeerChange { remove: true, ..PeerChange::default() })).collect();
@@ -113,7 +120,6 @@ impl Planner {
         host: &TunnelHost,
         hosts: &[TunnelHost],
         peer: Option<&Peer>,
-        is_needed: bool,
         now: Duration,
     ) -> Option<SocketAddr> {
         let endpoints = endpoints(this, host, hosts);
@@ -130,7 +136,7 @@ impl Planner {
 
         let is_new = peer.is_none_or(|peer| peer.endpoint.is_none());
         let is_due = attempt.time.is_none_or(|time| now.saturating_sub(time) >= ATTEMPT_TIMEOUT);
-        if !(is_new || has_changed || (is_needed && is_due)) {
+        if !(is_new || has_changed || (needs_connection(this, host) && is_due)) {
             return None;
         }
 
@@ -161,6 +167,11 @@ impl Planner {
             hosts.iter().filter(|relay| [this.id, host.id].iter().all(|id| relay.tunnel.observed.contains_key(id)));
         relays.map(|relay| relay.id).min()
     }
+}
+
+/// Whether the connection to a host must stay open: it carries an encrypted network, or gossip through NAT.
+const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
+    host.has_traffic || host.is_behind_nat || this.is_behind_nat
 }
 
 /// Removes what a peer has already. `None` if nothing is left.

@@ -39,14 +39,14 @@ impl Simulation {
     }
 
     /// Plans once, and makes the changes like the kernel.
-    fn update(&mut self, hosts: &[TunnelHost], keeps_others: bool) -> Plan {
+    fn update(&mut self, hosts: &[TunnelHost], unknown_peers: UnknownPeers) -> Plan {
         let own = OwnHost {
             id: self.host.id,
             endpoint: self.host.tunnel.endpoint,
             is_behind_nat: self.host.is_behind_nat,
             keys: &self.keys,
         };
-        let plan = self.planner.plan(&own, hosts, &self.peers, keeps_others, self.now);
+        let plan = self.planner.plan(&own, hosts, &self.peers, unknown_peers, self.now);
         for (key, change) in &plan.changes {
             if change.remove {
                 self.peers.remove(key);
@@ -74,7 +74,7 @@ impl Simulation {
     fn tried(&mut self, hosts: &[TunnelHost], of: &TunnelHost, seconds: u32) -> Vec<String> {
         let mut tried = vec![];
         for _ in 0..seconds {
-            let changes = self.update(hosts, false).changes;
+            let changes = self.update(hosts, UnknownPeers::Remove).changes;
             let endpoint =
                 changes.iter().find(|(key, _)| *key == of.tunnel.public_key).and_then(|(_, change)| change.endpoint);
             tried.extend(endpoint.map(|endpoint| endpoint.to_string()));
@@ -91,15 +91,15 @@ fn allowed(addresses: &[std::net::Ipv6Addr]) -> BTreeSet<IpNet> {
 fn each_host_is_a_peer_with_its_own_address() {
     let (two, three) = (host(2, false), TunnelHost { has_traffic: false, ..host(3, false) });
     let mut one = Simulation::new(host(1, false));
-    one.update(&[two.clone(), three.clone()], false);
+    one.update(&[two.clone(), three.clone()], UnknownPeers::Remove);
     assert_eq!(one.peer(&two).endpoint.unwrap().to_string(), "192.0.2.2:4795");
     assert_eq!(one.peer(&two).addresses, allowed(&[tunnel_address(2)]));
     assert_eq!((one.peer(&two).keepalive, one.peer(&three).keepalive), (KEEPALIVE, 0), "unused connections may close");
     assert_ne!(one.peer(&two).preshared_key, [0; 32]);
 
     one.peer(&two).handshake = Some(SECOND);
-    assert!(one.update(&[two.clone(), three.clone()], false).changes.is_empty(), "nothing has changed");
-    one.update(&[three], false);
+    assert!(one.update(&[two.clone(), three.clone()], UnknownPeers::Remove).changes.is_empty(), "nothing has changed");
+    one.update(&[three], UnknownPeers::Remove);
     assert_eq!(one.peers.len(), 1, "a host that is down is removed");
 }
 
@@ -107,25 +107,25 @@ fn each_host_is_a_peer_with_its_own_address() {
 fn a_new_process_keeps_the_peers_of_the_earlier_one() {
     let two = host(2, false);
     let mut one = Simulation::new(host(1, false));
-    one.update(from_ref(&two), false);
+    one.update(from_ref(&two), UnknownPeers::Remove);
     one.planner = Planner::default();
-    assert!(one.update(&[], true).changes.is_empty());
+    assert!(one.update(&[], UnknownPeers::Keep).changes.is_empty());
     one.peer(&two).handshake = Some(SECOND);
-    assert!(one.update(&[two], true).changes.is_empty());
+    assert!(one.update(&[two], UnknownPeers::Keep).changes.is_empty());
 }
 
 #[test]
 fn a_host_with_another_address_is_found_there_at_once() {
     let mut two = host(2, false);
     let mut one = Simulation::new(host(1, false));
-    one.update(from_ref(&two), false);
+    one.update(from_ref(&two), UnknownPeers::Remove);
     one.peer(&two).handshake = Some(SECOND);
     two.tunnel.endpoint = "198.51.100.2:4795".parse().unwrap();
     assert_eq!(one.tried(from_ref(&two), &two, 10), ["198.51.100.2:4795"]);
 
     // A host behind NAT has moved to another network. It has told WireGuard from where it sends.
     let mut three = host(3, true);
-    one.update(from_ref(&three), false);
+    one.update(from_ref(&three), UnknownPeers::Remove);
     let heard = "203.0.113.9:1024".parse().unwrap();
     (one.peer(&three).endpoint, one.peer(&three).handshake) = (Some(heard), Some(SECOND));
     three.tunnel.endpoint = "10.0.0.3:4795".parse().unwrap();
@@ -157,16 +157,16 @@ fn two_hosts_behind_nat_without_a_direct_connection_use_the_same_seed() {
     for (own, other) in [(&one, &two), (&two, &one)] {
         let mut simulation = Simulation::new(own.clone());
         let hosts = [from_ref(other), &seeds[..]].concat();
-        assert_eq!(simulation.update(&hosts, false).relay, None);
+        assert_eq!(simulation.update(&hosts, UnknownPeers::Remove).relay, None);
         seeds.iter().for_each(|seed| simulation.peer(seed).handshake = Some(SECOND));
         simulation.tried(&hosts, other, 20);
-        assert_eq!(simulation.update(&hosts, false).relay, Some(8));
+        assert_eq!(simulation.update(&hosts, UnknownPeers::Remove).relay, Some(8));
         assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[tunnel_address(8), tunnel_address(other.id)]));
         assert_eq!(simulation.peer(other).addresses, BTreeSet::new());
         assert_ne!(simulation.tried(&hosts, other, 10), [""; 0], "the direct way is still tried");
 
         simulation.peer(other).handshake = Some(SECOND);
-        assert_eq!(simulation.update(&hosts, false).relay, None);
+        assert_eq!(simulation.update(&hosts, UnknownPeers::Remove).relay, None);
         assert_eq!(simulation.peer(other).addresses, allowed(&[tunnel_address(other.id)]));
         assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[tunnel_address(8)]));
     }
@@ -178,15 +178,15 @@ fn two_hosts_behind_nat_without_a_direct_connection_use_the_same_seed() {
 fn a_host_without_the_new_key_is_removed() {
     let two = host(2, false);
     let mut one = Simulation::new(host(1, false));
-    one.update(from_ref(&two), false);
+    one.update(from_ref(&two), UnknownPeers::Remove);
     let old = one.peer(&two).preshared_key;
     for replaced in [&[1, 5][..], &[5, 1]] {
         one.keys = keys(replaced);
-        one.update(from_ref(&two), false);
+        one.update(from_ref(&two), UnknownPeers::Remove);
         assert_eq!(one.peer(&two).preshared_key, old, "the other host has only the old key");
     }
     one.keys = keys(&[5]);
-    one.update(&[two], true);
+    one.update(&[two], UnknownPeers::Keep);
     assert!(one.peers.is_empty(), "a host with only the old key cannot connect");
 }
 
@@ -194,7 +194,7 @@ fn a_host_without_the_new_key_is_removed() {
 fn only_connected_hosts_behind_nat_are_told_to_the_others() {
     let hosts = [host(2, true), host(3, true), host(4, false)];
     let mut one = Simulation::new(host(1, false));
-    one.update(&hosts, false);
+    one.update(&hosts, UnknownPeers::Remove);
     let from = "203.0.113.2:2000".parse().unwrap();
     for connected in [&hosts[0], &hosts[2]] {
         (one.peer(connected).handshake, one.peer(connected).endpoint) = (Some(SECOND), Some(from));

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use agent_protocol::VXLAN_PORT;
 use async_trait::async_trait;
 use ipnet::IpNet;
-use linux::neighbour::{self, BROADCAST, Entry, ListedEntry};
+use linux::neighbour::{self, BROADCAST, Entry, ListedEntry, Origin};
 use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, Vxlan, network_group};
 use nix::libc::{
     AF_BRIDGE, AF_INET, NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RTM_DELLINK, RTM_DELNEIGH, RTM_NEWLINK,
@@ -253,7 +253,8 @@ impl KernelState {
         let Some(overlay) = vni.and_then(|vni| self.overlays.get_mut(&vni)) else { return };
         let (kind, listed) = match change {
             Change::SetRemote(link, entry) | Change::SetLocal(link, entry) => {
-                let created = entry_message(RTM_NEWNEIGH, link, entry, matches!(change, Change::SetRemote(..)));
+                let origin = if matches!(change, Change::SetRemote(..)) { Origin::ControlPlane } else { Origin::Local };
+                let created = entry_message(RTM_NEWNEIGH, link, entry, origin);
                 let (_, listed) = neighbour::parse_notification(&netlink::messages(&created).next().unwrap()).unwrap();
                 overlay.entries.insert(entry.into(), listed);
                 (RTM_NEWNEIGH, listed)
@@ -266,7 +267,7 @@ impl KernelState {
         };
         // The filter of the agent's socket drops the other notifications.
         if !listed.is_external() {
-            self.notify(entry_message(kind, listed.link, listed.entry, false));
+            self.notify(entry_message(kind, listed.link, listed.entry, Origin::Local));
         }
     }
 
@@ -288,8 +289,9 @@ fn message(kind: u16, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The notification about a static entry.
-fn entry_message(kind: u16, link: u32, entry: Entry, is_external: bool) -> Vec<u8> {
+fn entry_message(kind: u16, link: u32, entry: Entry, origin: Origin) -> Vec<u8> {
     const NTF_EXT_LEARNED: u8 = 0x10;
+    let is_external = matches!(origin, Origin::ControlPlane);
     let (family, state, mac, ip) = match entry {
         Entry::Tunnel { mac, vtep } => (AF_BRIDGE, NUD_NOARP, mac, Some(vtep)),
         Entry::Port { mac } => (AF_BRIDGE, NUD_NOARP, mac, None),
