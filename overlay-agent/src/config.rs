@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use agent_protocol::AGENT_PORT;
-use agent_protocol::token::hide_keys;
+use agent_protocol::token::{contains_token, hide_keys};
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -18,8 +18,20 @@ use tracing::warn;
 use crate::transport::{KEY_SIZE, Keys};
 use crate::wireguard::PresharedKeys;
 
-/// The settings that the file may have.
-const SETTINGS: [&str; 7] = ["address", "insecure", "key", "metrics", "name", "port", "seeds"];
+/// The settings that the file may have, each with the form of its value for error messages.
+const SETTINGS: [(&str, &str); 7] = [
+    ("address", r#"an IP address in quotes, without a prefix length: address = "192.0.2.1""#),
+    ("insecure", "true or false, without quotes: insecure = false"),
+    ("key", r#"the cluster's key in quotes, or a list of keys: key = "…" or key = ["…", "…"]"#),
+    ("metrics", r#"a loopback address and a port in quotes: metrics = "127.0.0.1:9794""#),
+    ("name", r#"a name in quotes: name = "web1""#),
+    ("port", "a number up to 65535, without quotes: port = 4794"),
+    ("seeds", r#"addresses or host names, each in quotes: seeds = ["192.0.2.1", "web2"]"#),
+];
+
+/// The error for a join token that was pasted into the file.
+const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this file: write only its last field as \
+    `key = \"…\"` and its addresses as `seeds`, or delete the file and run `cnm cluster join TOKEN`";
 
 /// The checked configuration.
 #[derive(Clone)]
@@ -110,8 +122,16 @@ impl Config {
     /// # Errors
     /// When it is not valid. The error says how to correct it.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        for key in text.parse::<toml::Table>().map_err(|error| describe(&error, text))?.keys() {
-            check_setting(&hide_keys(key))?;
+        let settings: toml::Table = text.parse().map_err(|error| describe(&error, text))?;
+        ensure!(
+            !settings.is_empty(),
+            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host or \
+             `cnm cluster join TOKEN` on the others; or write `key = \"…\"` with the output of `overlay-agent --new-key`"
+        );
+        for (name, value) in &settings {
+            let name = hide_keys(name);
+            ensure!(!value.is_table(), "unknown section [{name}]: write all settings without a section header");
+            check_setting(&name)?;
         }
 
         let file: ConfigFile = toml::from_str(text).map_err(|error| describe(&error, text))?;
@@ -125,7 +145,11 @@ impl Config {
         let port = file.port.unwrap_or(AGENT_PORT);
         let mut seeds = Vec::new();
         let mut mistakes = Vec::new();
-        for seed in Strings::split(file.seeds) {
+        let listed_seeds = Strings::split(file.seeds);
+        if contains_token(&listed_seeds.join(",")) {
+            mistakes.push(format!("seeds: {MISPLACED_TOKEN}"));
+        }
+        for seed in listed_seeds {
             match parse_seed(&seed, port) {
                 Ok(host) => seeds.push(host.to_owned()),
                 Err(reason) => {
@@ -137,6 +161,7 @@ impl Config {
         }
 
         let encoded_keys = Strings::split(file.key);
+        ensure!(!contains_token(&encoded_keys.join(",")), "key: {MISPLACED_TOKEN}");
         let keys = decode_keys(&encoded_keys, file.insecure)?;
         Ok(Self {
             seeds,
@@ -161,27 +186,45 @@ impl fmt::Debug for Config {
     }
 }
 
-/// Names the place of an error. The parser's own text repeats the line, which may have a key.
+/// Describes a TOML error with its line and column. The parser's own text would repeat the line, which may hold a key.
 fn describe(error: &toml::de::Error, text: &str) -> anyhow::Error {
     let reason = hide_keys(error.message());
-    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return anyhow!(reason) };
-    let line = before.split('\n').count();
-    let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
-    anyhow!("line {line}, column {column}: {reason}")
-}
+    let Some((before, after)) = error.span().and_then(|span| text.split_at_checked(span.start)) else {
+        return anyhow!(reason);
+    };
+    let line_start = before.rsplit('\n').next().unwrap_or_default();
+    let line_end = after.lines().next().unwrap_or_default();
+    let place = format!("line {}, column {}", before.split('\n').count(), line_start.chars().count() + 1);
 
-/// Refuses unknown settings, and suggests the most similar one.
-fn check_setting(name: &str) -> anyhow::Result<()> {
-    if SETTINGS.contains(&name) {
-        return Ok(());
+    if contains_token(&format!("{line_start}{line_end}")) {
+        return anyhow!("{place}: {MISPLACED_TOKEN}");
+    }
+    if reason.starts_with("duplicate key") {
+        return anyhow!("{place}: this setting appears twice: delete one of the lines");
     }
 
-    let distances = SETTINGS.map(|setting| (strsim::levenshtein(&name.to_ascii_lowercase(), setting), setting));
+    // Omit the parser's reason for a known setting: it calls an IP address without quotes an "invalid float".
+    let first_word = line_start.trim_start().split([' ', '\t', '=', ':']).next();
+    match SETTINGS.iter().find(|(name, _)| first_word == Some(*name)) {
+        Some((name, form)) => anyhow!("{place}: `{name}` needs {form}"),
+        None => anyhow!("{place}: {reason}; write each setting as `name = value`, with every string in quotes"),
+    }
+}
+
+/// Refuses an unknown setting, and suggests the most similar known setting.
+fn check_setting(name: &str) -> anyhow::Result<()> {
+    let settings = SETTINGS.map(|(setting, _)| setting);
+    if settings.contains(&name) {
+        return Ok(());
+    }
+    ensure!(name != "token", "unknown setting `token`: {MISPLACED_TOKEN}");
+
+    let distances = settings.map(|setting| (strsim::levenshtein(&name.to_ascii_lowercase(), setting), setting));
     // At most two of five letters may differ.
     let similar = distances.into_iter().filter(|(distance, setting)| distance * 5 <= setting.len().max(name.len()) * 2);
     match similar.min() {
         Some((_, similar)) => bail!("unknown setting `{name}`: did you mean `{similar}`?"),
-        None => bail!("unknown setting `{name}`: use one of {}", SETTINGS.join(", ")),
+        None => bail!("unknown setting `{name}`: use one of {}", settings.join(", ")),
     }
 }
 
@@ -193,7 +236,7 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
         Some((host, other)) if other.parse() == Ok(port) => host,
         Some((_, other)) if other.parse::<u16>().is_ok() => {
-            return Err(format!("has another port than {port}: all hosts need the same, which `port` sets"));
+            return Err(format!("has another port than {port}: omit the port, and set the same `port` on all hosts"));
         }
         _ => seed,
     };
@@ -222,7 +265,10 @@ fn decode_keys(encoded: &[String], insecure: bool) -> anyhow::Result<Vec<[u8; KE
 
 fn decode_key(text: &str) -> anyhow::Result<[u8; KEY_SIZE]> {
     let bytes = BASE64_STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-    bytes.context("key: not 32 bytes in base64: generate one with `overlay-agent --new-key`")
+    bytes.context(
+        "key: not 32 bytes in base64 (44 characters, the last is `=`): copy the whole key from another host, or \
+         generate one for a new cluster with `overlay-agent --new-key`",
+    )
 }
 
 /// Generates a random key for the configuration file.
@@ -285,6 +331,48 @@ mod tests {
     }
 
     #[test]
+    fn a_value_of_the_wrong_form_is_refused_with_an_example() {
+        for (line, example) in [
+            ("seeds = [192.0.2.1]", r#"seeds = ["192.0.2.1", "web2"]"#),
+            ("seeds = web2", r#"seeds = ["192.0.2.1", "web2"]"#),
+            ("seeds: ['web2']", r#"seeds = ["192.0.2.1", "web2"]"#),
+            ("name = db", r#"name = "web1""#),
+            ("address = '192.0.2.7/24'", r#"address = "192.0.2.1""#),
+            ("port = '4000'", "port = 4794"),
+            ("insecure = yes", "insecure = false"),
+            ("metrics = 9794", r#"metrics = "127.0.0.1:9794""#),
+        ] {
+            let error = error(line);
+            assert!(error.starts_with("line 1, ") && error.ends_with(example), "{line}: {error}");
+        }
+        assert!(error("seeds = [\n  192.0.2.1,\n]").ends_with("every string in quotes"));
+    }
+
+    #[test]
+    fn a_join_token_is_recognised_and_not_shown() {
+        let key = "dGVzdCB0ZXN0IHRlc3QgdGVzdCB0ZXN0IHRlc3QgdGU=";
+        for line in
+            ["key = 'TOKEN'", "key = ['TOKEN']", "key = TOKEN", "token = 'TOKEN'", "TOKEN", "cnm cluster join TOKEN"]
+        {
+            let error = error(&line.replace("TOKEN", &format!("cnm1,4794,192.0.2.1,{key}")));
+            assert!(error.ends_with(MISPLACED_TOKEN) && !error.contains(&key[..8]), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_empty_file_is_refused_with_the_commands_that_write_it() {
+        for text in ["", "\n# key = ''\n"] {
+            assert!(error(text).contains("has no settings. Delete it, and run `cnm cluster init`"));
+        }
+    }
+
+    #[test]
+    fn sections_and_repeated_settings_are_refused() {
+        assert!(error("[agent]\ninsecure = true").starts_with("unknown section [agent]"));
+        assert!(error("port = 1\nport = 2").contains("appears twice"));
+    }
+
+    #[test]
     fn misspelt_settings_are_refused_with_a_suggestion() {
         assert!(error("insecure = true\nseed = []").contains("did you mean `seeds`?"));
         assert!(error("insecure = true\nsed = []").contains("did you mean `seeds`?"));
@@ -317,6 +405,7 @@ mod tests {
         let config = Config::parse(&format!("key = '{key}'\nseeds = 'cnm1,4794,192.0.2.1,{key}'")).unwrap();
         let shown = format!("{config:?} {:?}", config.mistakes);
         assert!(shown.contains("is neither") && !shown.contains(&key[..8]), "{shown}");
+        assert!(config.mistakes[0].ends_with(MISPLACED_TOKEN));
     }
 
     #[test]

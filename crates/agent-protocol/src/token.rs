@@ -76,7 +76,13 @@ pub fn hide_keys(message: &str) -> String {
 /// Whether a word of a command line is a token or a key, or may be the beginning of a token.
 #[must_use]
 pub fn is_secret(word: &str) -> bool {
-    word.contains(&format!("{PREFIX},")) || is_key(word)
+    contains_token(word) || is_key(word)
+}
+
+/// Whether a string contains a join token, or at least its beginning.
+#[must_use]
+pub fn contains_token(text: &str) -> bool {
+    text.contains(&format!("{PREFIX},"))
 }
 
 fn is_key(text: &str) -> bool {
