@@ -1,4 +1,4 @@
-//! Runs the agent: waits until this host has an address, and starts the main loop again whenever that changes.
+//! Runs the agent: waits until this host has an address, and starts the main loop again whenever the address changes.
 
 mod dataplane;
 mod liveness;
@@ -31,17 +31,18 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the agent until SIGTERM. The entries in the kernel stay, so the containers remain connected.
 ///
-/// It reads the configuration file `config`, and listens on `socket` for the plugin and `cnm overlay`. `state` is the
-/// directory for what must survive a restart.
+/// The agent reads the configuration file `config`, and listens on `socket` for the plugin and `cnm overlay`. `state`
+/// is the directory for what must survive a restart.
 ///
 /// # Errors
-/// When the configuration is not valid, another agent runs on this host, or the agent may not change the network.
+/// If the configuration is not valid, another agent runs on this host, or the agent may not change the network.
 pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -> anyhow::Result<()> {
     let process = Process::start(Box::new(RealMachine), config, socket, signals).await?;
     run_process(process, state, &socket.with_extension("state")).await
 }
 
-/// Runs a started process until SIGTERM. `fallback` is the directory for what cannot be saved in `state`.
+/// Runs the main loop, and restarts it after each change of address, until SIGTERM. Files that cannot be saved in the
+/// directory `state` go to `fallback`.
 async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> anyhow::Result<()> {
     let Some(mut address) = wait_for_address(&mut process).await else { return Ok(()) };
     let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip());
@@ -52,7 +53,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
             Exit::Terminated => return Ok(()),
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
-                // A host that gets its previous address back has nothing to correct.
+                // If the host only got its previous address back, the administrator needs no notice.
                 let has_returned =
                     process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
                 process.previous_address = if has_returned { None } else { Some((address.ip(), Instant::now())) };
@@ -65,7 +66,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     }
 }
 
-/// Waits until this host has an address by which the others can reach it. `None` after SIGTERM.
+/// Waits until this host has an address by which the other hosts can reach it. Returns `None` after SIGTERM.
 async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     let mut logged = String::new();
     loop {
@@ -92,8 +93,8 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     }
 }
 
-/// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, `cnm overlay` shows the reason. ADD gets no response, so
-/// it uses what the agent has saved.
+/// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, status requests get `reason` as a problem. Other
+/// requests get no response, so ADD falls back to the agent's state files.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {

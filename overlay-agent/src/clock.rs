@@ -1,4 +1,4 @@
-//! Time, as all modules measure it.
+//! Clock functions that also work with tokio's virtual time in tests.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,13 +8,13 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 /// yet. The host may still run, and only be unable to reach a seed.
 pub(crate) const STALE_TIME: Duration = Duration::from_secs(60);
 
-/// Seconds since 1970. In tests, tokio's clock is ahead of the real one.
+/// Returns the Unix time in seconds. In tests, it includes the virtual time by which tokio's clock is ahead.
 pub(crate) fn unix_time() -> u64 {
     let ahead = Instant::now().into_std().saturating_duration_since(std::time::Instant::now());
     (SystemTime::now() + ahead).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// An interval that does not catch up on missed ticks.
+/// Returns an interval that does not catch up on missed ticks.
 pub(crate) fn ticks(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -38,15 +38,15 @@ const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this f
 pub struct Config {
     /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
     pub seeds: Vec<String>,
-    /// The seeds that can never be contacted, one sentence each. The agent runs without them, and `--check` fails.
+    /// One message for each malformed seed. The agent runs without these seeds, but `--check` fails.
     pub(crate) mistakes: Vec<String>,
-    /// The keys as the file has them, for tokens.
+    /// The keys in base64, as the file has them. Join tokens contain them in this form.
     pub(crate) encoded_keys: Vec<String>,
     /// The keys that encrypt the datagrams.
     pub(crate) keys: Keys,
-    /// What WireGuard gets from them. Empty without a key: then no network is encrypted.
+    /// WireGuard's preshared keys, derived from `keys`. Empty with `insecure = true`: then no network can be encrypted.
     pub(crate) preshared_keys: PresharedKeys,
-    /// Whether there is no key.
+    /// Whether the cluster runs without a key, so that anybody can send valid gossip.
     pub insecure: bool,
     /// The address of this host that the other agents use. By default, the source address of packets to the first seed.
     pub address: Option<IpAddr>,
@@ -78,7 +78,7 @@ enum Strings {
 }
 
 impl Strings {
-    /// The values. A string may have several, with commas or spaces between them.
+    /// Returns the values of a setting. One string may hold several values, separated by commas, semicolons or spaces.
     fn split(setting: Option<Self>) -> Vec<String> {
         let strings = match setting {
             Some(Self::Single(string)) => vec![string],
@@ -92,10 +92,10 @@ impl Strings {
 }
 
 impl Config {
-    /// Reads the file.
+    /// Reads and checks the configuration file, and logs warnings about it.
     ///
     /// # Errors
-    /// When it does not exist or is not valid. The error says how to correct it.
+    /// If the file does not exist or is not valid. The error says how to correct it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = match system::text::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -117,10 +117,10 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks the text of a configuration file.
+    /// Parses and checks the text of a configuration file.
     ///
     /// # Errors
-    /// When it is not valid. The error says how to correct it.
+    /// If the file is not valid. The error says how to correct it.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let settings: toml::Table = text.parse().map_err(|error| describe(&error, text))?;
         ensure!(
@@ -220,7 +220,7 @@ fn check_setting(name: &str) -> anyhow::Result<()> {
     ensure!(name != "token", "unknown setting `token`: {MISPLACED_TOKEN}");
 
     let distances = settings.map(|setting| (strsim::levenshtein(&name.to_ascii_lowercase(), setting), setting));
-    // At most two of five letters may differ.
+    // A setting counts as similar if at most two in five letters differ.
     let similar = distances.into_iter().filter(|(distance, setting)| distance * 5 <= setting.len().max(name.len()) * 2);
     match similar.min() {
         Some((_, similar)) => bail!("unknown setting `{name}`: did you mean `{similar}`?"),
@@ -228,7 +228,7 @@ fn check_setting(name: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The address or name of a seed, without a prefix length, brackets, or the agents' `port`.
+/// Returns the address or name of a seed, without a prefix length, brackets, or the agents' `port`.
 fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     if seed.parse::<IpNet>().is_ok() {
         return Ok(seed.split('/').next().unwrap_or(seed));

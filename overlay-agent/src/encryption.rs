@@ -1,4 +1,4 @@
-//! The encrypted connections with other hosts, as the agent's main loop uses them.
+//! Connects the main loop with the WireGuard tunnels to other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,12 +11,12 @@ use crate::host::{HostId, OwnAddresses, tunnel_address};
 use crate::problem::{Problem, network_problem};
 use crate::wireguard::Tunnels;
 
-/// The tunnels of this host, or why it has none.
+/// This host's WireGuard tunnels, or the reason why it has none.
 pub(crate) struct Encryption {
     tunnels: Result<Tunnels, String>,
-    /// The address of this host in the tunnels, and outside.
+    /// This host's underlay address and WireGuard address.
     pub(crate) addresses: OwnAddresses,
-    /// Why the connections could not be updated.
+    /// Why the last update of the WireGuard peers has failed.
     pub(crate) error: Option<String>,
 }
 
@@ -36,13 +36,13 @@ impl Encryption {
         Self { tunnels, addresses: OwnAddresses { outside, tunnel, is_behind_nat }, error: None }
     }
 
-    /// That of a host without WireGuard.
+    /// Creates the state of a host without WireGuard.
     #[cfg(test)]
     pub(crate) fn unavailable(outside: SocketAddr) -> Self {
         Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: outside.into(), error: None }
     }
 
-    /// Connects with the other hosts, and advertises how they reach this one.
+    /// Updates the WireGuard peers, and advertises this host's public key and endpoint.
     pub(crate) fn update(&mut self, cluster: &mut Cluster, config: &Config) {
         let Ok(tunnels) = &mut self.tunnels else { return };
         let hosts = cluster.tunnel_hosts();
@@ -56,7 +56,7 @@ impl Encryption {
         }
     }
 
-    /// Says why this host cannot take part in a network, if that is encrypted. `host` is its name.
+    /// Returns a problem if the network is encrypted, but this host cannot use WireGuard. `host` is this host's name.
     pub(crate) fn refuse(&self, check: &Check, host: &str) -> Option<Problem> {
         if !check.definition.encrypted {
             return None;

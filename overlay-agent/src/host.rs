@@ -8,12 +8,12 @@ pub type HostId = u64;
 /// The first half of all WireGuard addresses: a /64 of the unique local addresses (RFC 4193), the same in all clusters.
 const PREFIX: u128 = 0xfd63_6e6d << 96;
 
-/// The address of a host in the WireGuard tunnels.
+/// Returns the address of a host in the WireGuard tunnels.
 pub(crate) fn tunnel_address(host: HostId) -> Ipv6Addr {
     Ipv6Addr::from_bits(PREFIX | u128::from(host))
 }
 
-/// Whether an address is that of a host in the WireGuard tunnels.
+/// Whether an address is a host's WireGuard address.
 pub(crate) fn is_tunnel_address(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.to_bits() >> 64 == PREFIX >> 64)
 }
@@ -21,9 +21,9 @@ pub(crate) fn is_tunnel_address(address: IpAddr) -> bool {
 /// The addresses of this host's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnAddresses {
-    /// The address of the host, and the UDP port.
+    /// The host's underlay address, outside of the WireGuard tunnels, and the agent's UDP port.
     pub outside: SocketAddr,
-    /// Its address in the WireGuard tunnels, if it has any.
+    /// The host's WireGuard address. `None` if the host has no WireGuard.
     pub tunnel: Option<IpAddr>,
     /// Whether the host is behind NAT.
     pub is_behind_nat: bool,
@@ -36,7 +36,7 @@ impl From<SocketAddr> for OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// The address by which the other agents know this one.
+    /// Returns the address by which the other agents know this agent.
     pub(crate) fn advertised(&self) -> SocketAddr {
         match self.tunnel {
             Some(tunnel) if self.is_behind_nat => SocketAddr::new(tunnel, self.outside.port()),

@@ -1,6 +1,6 @@
 //! The control plane of overlay networks: one daemon on each host.
 //!
-//! It reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes the
+//! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes the
 //! containers of the other hosts to the kernel. The plugin `vxlan-overlay` creates the networks.
 
 #![forbid(unsafe_code)]

@@ -20,10 +20,11 @@ use tracing::warn;
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// The change of a round-trip time that is ignored, in addition to 2 % of it. Each change rewrites the host's names.
+/// A change of a round-trip time is ignored up to this value plus 2 %, because each change rewrites the DNS entries of
+/// that host's containers.
 const JITTER: Duration = Duration::from_micros(500);
 
-/// The files of the DNS server, or those of the simulation. The methods are those of [`Directory`].
+/// Access to the DNS server's files, as a trait that the simulation can replace. [`Directory`] documents the methods.
 pub(crate) trait NameFiles {
     fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
     fn set_remote(
@@ -59,12 +60,13 @@ impl NameFiles for Directory {
     }
 }
 
-/// The round-trip times in the files of the DNS server, by tunnel address. Near hosts have none.
+/// The round-trip times in the files of the DNS server, by tunnel address. Times of up to [`JITTER`] are omitted.
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
 
 impl RoundTrips {
-    /// Takes the measured times that differ by more than jitter. If it returns true, call [`write_remote`] next.
+    /// Stores the measured times that have changed by more than jitter. Returns whether any has; then call
+    /// [`write_remote`].
     pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
         let steady = measured.into_iter().map(|(vtep, time)| {
             let written = self.of(vtep);
@@ -115,7 +117,7 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
-            // Skip the first, the container id: a name may be equal to it.
+            // Skip the first element, the container id, so that a name that equals the id is still added.
             let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
             let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
             names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());
@@ -163,7 +165,7 @@ pub(crate) fn change_remote(
     Ok(())
 }
 
-/// The names of a container on another host. `None` if it has none.
+/// Returns the DNS entry of an endpoint on another host, or `None` for a gateway, which has no names.
 fn entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
     let (id, names) = endpoint.names.split_first()?;
     let addresses = endpoint.addresses.iter().copied().collect();

@@ -1,4 +1,4 @@
-//! Networks and endpoints, as the kernel module reads and writes them and the cluster module sends and receives them.
+//! The types for networks and endpoints that the modules `kernel` and `cluster` pass to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,49 +9,50 @@ use model::Mac;
 
 /// The networks of this host.
 pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
-/// What the other hosts have in the networks of this host.
+/// The other hosts' endpoints in each network of this host.
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
-/// The endpoints of other hosts that have changed, with their previous values. `None`: it is new.
+/// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// The networks with `ingress`, and the IPv4 ingress addresses of this host in each. `None`: it has no host subnet yet.
+/// The networks with `ingress`, and the IPv4 ingress addresses of this host in each. `None`: this host has no host
+/// subnet yet.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNetwork {
-    /// What must be the same on all hosts.
+    /// The settings that must be the same on all hosts.
     pub definition: LinkSettings,
     /// Source address of this host's VXLAN packets (VXLAN tunnel endpoint).
     pub vtep: IpAddr,
-    /// The endpoints on this host, with the host's own gateway.
+    /// The endpoints on this host, including the host's own gateway.
     pub endpoints: BTreeMap<Mac, Endpoint>,
 }
 
 impl LocalNetwork {
-    /// This host's own addresses in the network.
+    /// Returns this host's own addresses in the network.
     pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
         let gateways = self.endpoints.values().filter(|endpoint| endpoint.is_gateway());
         gateways.flat_map(|gateway| gateway.addresses.iter().copied())
     }
 }
 
-/// What other hosts have in a network. The kernel needs it to reach them.
+/// The other hosts of a network and their endpoints: everything that the kernel needs to reach them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteNetwork {
     /// The tunnel addresses of all other hosts in the network. They receive broadcasts.
     pub vteps: BTreeSet<IpAddr>,
-    /// Their endpoints.
+    /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// The IPv4 ingress addresses that each host gives to containers of others, by its tunnel address.
+    /// Each host's range of IPv4 ingress addresses, by the host's tunnel address.
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 
 /// An endpoint on another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteEndpoint {
-    /// The tunnel address of its host.
+    /// The tunnel address of the endpoint's host.
     pub vtep: IpAddr,
-    /// Its addresses, names and ports.
+    /// The endpoint's addresses, names and ports.
     pub endpoint: Endpoint,
 }
 

@@ -12,30 +12,30 @@ use tokio::time::{Instant, sleep_until};
 /// How long to collect notifications after the first one, because an ADD causes several.
 const COLLECT_TIME: Duration = Duration::from_millis(1);
 
-/// The kernel's notifications about some of its objects.
+/// A netlink subscription that filters the kernel's notifications, and returns them in batches.
 pub struct Notifications {
     socket: Box<dyn NotificationSocket>,
     /// Whether a datagram has a notification that matters.
     is_relevant: fn(&[u8]) -> bool,
-    /// Whether a datagram must not wait for further ones.
+    /// Whether a datagram must be returned at once, without waiting for further notifications.
     is_urgent: fn(&[u8]) -> bool,
-    /// Those that [`Notifications::changed`] has not returned yet.
+    /// The notifications that [`Notifications::changed`] has not returned yet.
     received: Received,
 }
 
 /// Received notifications.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Received {
-    /// The datagrams that matter.
+    /// The netlink datagrams with relevant notifications.
     pub datagrams: Vec<Vec<u8>>,
-    /// Whether some were lost, because the buffer was full.
+    /// Whether notifications were lost, because the socket's buffer was full (ENOBUFS).
     pub lost: bool,
 }
 
-/// Receives the datagrams with notifications: from the kernel, or from that of the simulation.
+/// A source of netlink notifications: a real socket, or the simulated kernel.
 #[async_trait]
 pub(crate) trait NotificationSocket: Send + 'static {
-    /// Waits for a datagram. Can be cancelled.
+    /// Waits for a datagram. Cancel safe.
     async fn receive(&mut self) -> io::Result<Vec<u8>>;
 }
 
@@ -47,9 +47,6 @@ impl NotificationSocket for TokioSocket {
 }
 
 /// Subscribes to multicast groups of a netlink protocol in the current network namespace.
-///
-/// # Errors
-/// If no netlink socket can be opened.
 pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<TokioSocket> {
     let mut socket = TokioSocket::new(protocol)?;
     socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
@@ -62,15 +59,12 @@ impl Notifications {
         Self { socket: Box::new(socket), is_relevant, is_urgent: |_| false, received: Received::default() }
     }
 
-    /// Makes [`Notifications::changed`] return some datagrams at once.
+    /// Makes [`Notifications::changed`] return at once after a datagram for which `is_urgent` is true.
     pub(crate) fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
         Self { is_urgent, ..self }
     }
 
-    /// Waits until something relevant has changed, and a moment for further changes. Can be cancelled.
-    ///
-    /// # Errors
-    /// If the socket cannot be read.
+    /// Waits until something relevant has changed, and a moment for further changes. Cancel safe.
     pub async fn changed(&mut self) -> io::Result<Received> {
         while self.received == Received::default() {
             self.receive().await?;
@@ -82,7 +76,7 @@ impl Notifications {
             tokio::select! {
                 biased;
                 () = sleep_until(deadline) => break,
-                // The next call reports an error.
+                // After an error, return what has arrived. If the error lasts, the next call reports it.
                 received = self.receive() => if received.is_err() { break },
                 () = std::future::ready(()), if is_urgent => break,
             }

@@ -1,4 +1,4 @@
-//! The program `overlay-agent`.
+//! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
 
 use std::convert::Infallible;
 use std::io;
@@ -51,7 +51,7 @@ struct Arguments {
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 pub async fn main() -> ExitCode {
     if std::env::args_os().any(|word| token::is_secret(&word.to_string_lossy())) {
-        // An error of the parser would repeat it.
+        // Check before parsing, because clap's error message would print the secret.
         eprintln!(
             "error: a token or a key is no argument of overlay-agent; to use a token, run: cnm cluster join TOKEN"
         );
@@ -83,7 +83,8 @@ pub async fn main() -> ExitCode {
     }
 }
 
-/// Keeps systemd from replacing the agent. It runs in the thread of the main loop, and so stops when that is blocked.
+/// Notifies systemd's watchdog regularly. This runs in the main loop's thread, so systemd restarts the agent if that
+/// thread is blocked.
 async fn notify_watchdog() -> Infallible {
     let Some(interval) = system::notify::watchdog_interval() else { return std::future::pending().await };
     loop {
@@ -92,7 +93,7 @@ async fn notify_watchdog() -> Infallible {
     }
 }
 
-/// Writes the events of `tracing`, which chitchat uses, to the log that all daemons have.
+/// Writes the events of `tracing`, which chitchat uses, through `system::log`, like cnm's other daemons.
 struct Log(Level);
 
 impl MakeWriter<'_> for Log {

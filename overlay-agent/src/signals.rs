@@ -1,12 +1,12 @@
-//! The signals that the agent handles. They are handled before anything else starts, because SIGHUP would end the
-//! process otherwise.
+//! The signals that the agent handles. The handlers are installed before anything else starts, because SIGHUP would end
+//! the process otherwise.
 
 use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// The handled signals.
+/// The queue of received signals.
 pub struct Signals(pub(crate) mpsc::UnboundedReceiver<Signal>);
 
 /// A signal, named after what it asks for.
@@ -19,10 +19,7 @@ pub enum Signal {
 }
 
 impl Signals {
-    /// Handles the signals from now on.
-    ///
-    /// # Errors
-    /// If the kernel refuses it.
+    /// Installs the handlers for SIGHUP and SIGTERM.
     pub fn listen() -> io::Result<Self> {
         let (sender, signals) = mpsc::unbounded_channel();
         for (kind, meaning) in [(SignalKind::hangup(), Signal::Reload), (SignalKind::terminate(), Signal::Terminate)] {
@@ -33,7 +30,7 @@ impl Signals {
         Ok(Self(signals))
     }
 
-    /// Waits for the next signal. Can be cancelled.
+    /// Waits for the next signal. Cancel safe.
     pub async fn next(&mut self) -> Signal {
         self.0.recv().await.unwrap_or(Signal::Terminate)
     }

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::problem::local_problem;
 
-/// How long a connection may last.
+/// The timeout of a client's connection, from accept to response.
 pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUEST_BYTES: u64 = 64 * 1024;
 /// Pause after a connection could not be accepted. The reason is usually that too many files are open.
@@ -25,7 +25,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A request that waits for its response.
 #[derive(Debug)]
 pub struct PendingRequest {
-    /// What the other program asks.
+    /// The client's request.
     pub request: Request,
     response: oneshot::Sender<Response>,
 }
@@ -37,7 +37,7 @@ impl PendingRequest {
         let _ = self.response.send(response);
     }
 
-    /// Sends the response after a delay, without waiting for it.
+    /// Sends the response after a delay, without waiting in the caller's task.
     pub(crate) fn respond_after(self, delay: Duration, response: Response) {
         tokio::spawn(async move {
             sleep(delay).await;
@@ -61,7 +61,7 @@ pub struct Server {
 pub struct Client(mpsc::Sender<PendingRequest>);
 
 impl Client {
-    /// Sends a request, and waits for its response. `None` if the agent ends.
+    /// Sends a request, and waits for its response. Returns `None` if the agent ends.
     pub async fn send(&self, request: Request) -> Option<Response> {
         let (response, received) = oneshot::channel();
         self.0.send(PendingRequest { request, response }).await.ok()?;
@@ -70,7 +70,7 @@ impl Client {
 }
 
 impl Server {
-    /// Creates the socket. The file that a killed agent has left is replaced.
+    /// Creates the socket, replacing the stale socket file of a killed agent.
     ///
     /// # Errors
     /// If another agent runs on this host, or the socket cannot be created.
@@ -90,7 +90,7 @@ impl Server {
         self.client.clone()
     }
 
-    /// Waits for the next request. Can be cancelled.
+    /// Waits for the next request. Cancel safe.
     pub async fn next(&mut self) -> PendingRequest {
         self.requests.recv().await.expect("`client` keeps the channel open")
     }

@@ -1,8 +1,8 @@
 //! The files in which the agent saves what must survive a restart.
 //!
-//! The agent works without them. A file that it cannot write to the state directory is written to a fallback directory
-//! in `/run`, which the systemd unit of every release may write. It stays there only until the state directory has it,
-//! so a file in the fallback directory is always the newer one.
+//! The agent works without these files. A file that it cannot write to the state directory is written to a fallback
+//! directory in `/run`, which the systemd unit of every release may write. That copy is deleted as soon as the state
+//! directory has the file, so a file in the fallback directory is always the newer version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -28,7 +28,7 @@ use crate::problem::{Problem, local_problem, warning};
 /// How long `cnm overlay` reports that a damaged file was discarded.
 const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
 
-/// The state directory, and what its files must contain.
+/// The state directory, with the current contents of its files in memory.
 #[derive(Debug, Default)]
 pub(crate) struct StateDirectory {
     path: PathBuf,
@@ -69,12 +69,12 @@ enum Location {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
     own: OwnClaim,
-    /// What the agent answers to ADD. `None` until the host uses a host subnet.
+    /// The host subnets of the agent's response to ADD. `None` until the host uses a host subnet.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
     /// Until when the host subnets belong to this host if the agent does not run (Unix time).
     expires: u64,
-    /// The tunnel of the last ADD or CHECK.
+    /// The tunnel address of the last ADD or CHECK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
@@ -99,8 +99,8 @@ impl StateFile {
 }
 
 impl StateDirectory {
-    /// Reads what the previous process has saved. If that has left no id, it chooses one for the host with this name
-    /// and address.
+    /// Reads the state that the previous agent process has saved. Without a saved host id, chooses a random id, or
+    /// derives it from `name` and `address` if it cannot be saved.
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id);
@@ -112,7 +112,7 @@ impl StateDirectory {
             state.claims.extend(claim.map(|claim| (vni, claim)));
         }
 
-        // This also shows at once whether the directory is writable.
+        // Always write the id, which shows at once whether the directory is writable.
         state.id = saved_id.unwrap_or_else(rand::random);
         if state.write_to(path, StateFile::Id).is_err() {
             state.id = saved_id.unwrap_or_else(|| derive_id(name, address));
@@ -122,7 +122,7 @@ impl StateDirectory {
         state
     }
 
-    /// What the cluster starts with.
+    /// Returns the saved state with which the [`Cluster`] starts.
     pub(crate) fn persistent_state(&self) -> PersistentState {
         let claims = self.claims.iter().map(|(vni, saved)| (*vni, saved.own.clone())).collect();
         PersistentState {
@@ -134,7 +134,7 @@ impl StateDirectory {
         }
     }
 
-    /// The networks whose files `cnm network rm` has deleted.
+    /// Forgets the claims whose files `cnm network rm` has deleted, and returns their VNIs.
     pub(crate) fn removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
@@ -156,7 +156,7 @@ impl StateDirectory {
         }
     }
 
-    /// Saves the tunnel of an accepted request, and what the agent answers to ADD, if they have changed.
+    /// Saves the tunnel address and the host subnets of an accepted request, if they have changed.
     pub(crate) fn save_admission(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&check.vni) else { return };
         let tunnel = check.local_source.map(|source| SavedTunnel { address: check.local, source }).or(saved.tunnel);
@@ -167,7 +167,7 @@ impl StateDirectory {
         }
     }
 
-    /// What selects the tunnel address of a network, if a plugin has reported it.
+    /// Returns how the tunnel address of a network was chosen, if a plugin has reported it.
     pub(crate) fn local_source(&self, vni: Vni) -> Option<LocalSource> {
         Some(self.claims.get(&vni)?.tunnel?.source)
     }
@@ -189,7 +189,8 @@ impl StateDirectory {
         }
     }
 
-    /// Saves what the state directory lacks, if it has become writable or was deleted.
+    /// Writes the files that the state directory lacks, because earlier writes have failed or the directory was
+    /// deleted.
     pub(crate) fn retry(&mut self) {
         if self.is_lost(StateFile::Id) {
             let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
@@ -200,7 +201,7 @@ impl StateDirectory {
         }
 
         for (file, location) in self.unsaved.clone() {
-            // Do not bring back what `cnm network rm` has deleted. The next update releases it.
+            // Do not recreate a claim's file that `cnm network rm` has deleted. The next update releases the claim.
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
@@ -212,7 +213,7 @@ impl StateDirectory {
         }
     }
 
-    /// What an administrator should correct.
+    /// Returns a problem if the state cannot be saved, or if a damaged file was discarded recently.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let path = self.path.display();
         let fallback = self.fallback.display();
@@ -233,7 +234,8 @@ impl StateDirectory {
         )))
     }
 
-    /// Reads the newest valid version of a file. Marks it as unsaved if the state directory has another one.
+    /// Reads a file, preferring the copy in the fallback directory. Marks the file as unsaved if the state directory's
+    /// copy is outdated or damaged.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
         if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
             self.unsaved.insert(file, Location::Fallback);
@@ -275,7 +277,7 @@ impl StateDirectory {
     }
 
     fn mark_saved(&mut self, file: StateFile) {
-        // Ignore errors: usually the file does not exist, or the directory has others.
+        // Delete the fallback copy. Ignore errors: usually it does not exist, or its directory still has other files.
         let _ = fs::remove_file(file.path_in(&self.fallback)).and_then(|()| fs::remove_dir(&self.fallback));
         self.unsaved.remove(&file);
         if self.unsaved.is_empty() && self.write_error.take().is_some() {
@@ -284,7 +286,7 @@ impl StateDirectory {
         }
     }
 
-    /// Makes a file in a directory equal to the state. That of a claim which has ended is deleted.
+    /// Writes the current content of a file to `directory`. The file of a released claim is deleted.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
@@ -302,8 +304,8 @@ impl StateDirectory {
     }
 }
 
-/// An id that is the same after a reboot without being saved. Copies of a virtual machine may have the same machine id
-/// and name, and hosts behind NAT the same address, so it is made from all three.
+/// Returns a host id that is the same after a reboot without being saved. Copies of a virtual machine may have the same
+/// machine id and name, and hosts behind NAT the same address, so the id is made from all three.
 fn derive_id(name: &str, address: IpAddr) -> HostId {
     let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let hash: [u8; 32] = Sha256::digest(format!("cnm host id, {}, {name}, {address}", machine.trim())).into();
@@ -311,13 +313,13 @@ fn derive_id(name: &str, address: IpAddr) -> HostId {
     HostId::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// The networks that have a file in a directory.
+/// Returns the VNIs that have a claim's file in a directory.
 fn list_claims(directory: &Path) -> impl Iterator<Item = Vni> {
     let entries = fs::read_dir(directory).into_iter().flatten().map_while(Result::ok);
     entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok())
 }
 
-/// Reads a file. `None` if it does not exist.
+/// Reads a file. Returns `None` if it does not exist.
 fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -326,7 +328,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is not valid", path.display()))
 }
 
-/// Replaces a file, so that it is never incomplete, also after a power failure.
+/// Replaces a file atomically, so that it is complete even after a power failure.
 fn write(path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let text = serde_json::to_string(value)? + "\n";
     file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Public, Durability::Synced)

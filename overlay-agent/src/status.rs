@@ -14,13 +14,14 @@ use crate::networks::{self, LocalNetworks};
 use crate::problem::Problem;
 use crate::upgrade;
 
-/// The status of an agent that knows no hosts and no networks.
+/// Returns the status of an agent that knows no hosts and no networks.
 pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
     let version = Some(env!("CARGO_PKG_VERSION").to_owned());
     Status { version, firewall_layout: FIREWALL_LAYOUT, problems, ..Status::default() }
 }
 
-/// Collects everything except the round trip times. `own_name` is the name of this host, `local` are its networks.
+/// Collects the whole status except the round trip times. `own_name` is the name of this host, `local` are its
+/// networks.
 pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, problems: Vec<Problem>) -> Status {
     let mut hosts = list_hosts(members, local);
     distinguish_names(&mut hosts, own_name);
@@ -29,7 +30,7 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
     for (&vni, network) in local {
         let mut endpoints: Vec<Endpoint> =
             network.endpoints.iter().map(|endpoint| listed(own_name, endpoint)).collect();
-        // The members are the first of the hosts.
+        // `hosts` begins with the members, in the same order.
         for (member, host) in members.others().zip(&hosts) {
             endpoints.extend(member.endpoints_in(vni).map(|endpoint| listed(&host.name, endpoint)));
         }
@@ -54,7 +55,7 @@ fn listed(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint 
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
-/// The other members, then the hosts that are down.
+/// Returns the other members, then the hosts that are down.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.record.name.clone(),
@@ -87,7 +88,8 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     up.chain(down).collect()
 }
 
-/// Whether the packets to another host are encrypted.
+/// Returns how much of the container traffic to another host is encrypted, or `None` if the hosts have no network in
+/// common.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
     let each =
@@ -95,7 +97,7 @@ fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
 }
 
-/// Adds the address to the names that several hosts have.
+/// Appends the IP address to each host name that is not unique.
 fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     let names: Vec<String> = hosts.iter().map(|host| host.name.clone()).collect();
     for host in hosts {

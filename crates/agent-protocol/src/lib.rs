@@ -1,7 +1,8 @@
-//! What `overlay-agent` answers to the plugin `vxlan-overlay` and to `cnm overlay` on its socket: a request is one line
-//! of JSON, and so is its response.
+//! The protocol on the Unix socket of `overlay-agent`. Its clients are the plugin `vxlan-overlay` and the command
+//! `cnm`. A request is one line of JSON, and so is its response.
 //!
-//! The plugin reads the few keys that it needs of a response itself. A test of the plugin ties them to these types.
+//! The plugin does not use these types: it parses the few keys that it needs itself. One of the plugin's tests checks
+//! that both agree.
 
 #![forbid(unsafe_code)]
 
@@ -20,7 +21,7 @@ use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.
 pub const CONFIG_FILE: &str = "/etc/overlay-agent.toml";
-/// The default UDP port of the agents. 7946 is that of Docker's control plane.
+/// The default UDP port of the agents. It is not 7946, because Docker Swarm's gossip uses that port.
 pub const AGENT_PORT: u16 = 4794;
 /// The UDP port that IANA has assigned to VXLAN.
 pub const VXLAN_PORT: u16 = 4789;
@@ -28,7 +29,7 @@ pub const VXLAN_PORT: u16 = 4789;
 /// VXLAN network identifier.
 pub type Vni = u32;
 
-/// What all hosts must have in common for a network.
+/// The settings of an overlay that can be read from its links in the kernel. They must be the same on all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LinkSettings {
     /// The network's name.
@@ -39,7 +40,8 @@ pub struct LinkSettings {
     pub mtu: u32,
     /// The subnets. Empty if the network has no addresses on this host yet.
     pub subnets: BTreeSet<IpNet>,
-    /// Whether WireGuard encrypts the packets between the hosts. 1d1cf5d cannot do that.
+    /// Whether WireGuard encrypts the packets between the hosts.
+    // COMPAT(0.1.0-beta): that version cannot encrypt, and omits the field.
     #[serde(default)]
     pub encrypted: bool,
 }
@@ -47,26 +49,26 @@ pub struct LinkSettings {
 /// An endpoint: the interface of a container, or the gateway of a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Its IP addresses in the network.
+    /// The endpoint's IP addresses in the network.
     pub addresses: BTreeSet<IpAddr>,
     /// The container's id, then its names. Empty for a gateway.
     pub names: Vec<String>,
     /// The ports that all hosts of the network publish for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
-    /// Whether `cnm drain` has taken the container out, so that its ports get no new connections.
+    /// Whether `cnm drain` was run for the container, so that its ingress ports get no new connections.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
 }
 
 impl Endpoint {
-    /// Whether it is the gateway of a host, and no container.
+    /// Whether the endpoint is a host's gateway rather than a container.
     #[must_use]
     pub const fn is_gateway(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// How messages call the endpoint: by the container's name, by the beginning of its id, or `the gateway`.
+    /// Returns the endpoint's name for messages: the container's name, its short id, or `the gateway`.
     #[must_use]
     pub fn short_name(&self) -> &str {
         match self.names.as_slice() {
@@ -82,7 +84,7 @@ impl Endpoint {
 pub struct IngressPort {
     /// The number of the transport protocol (`IPPROTO_*`).
     pub protocol: u8,
-    /// The port of the hosts.
+    /// The published port, on which every host accepts connections.
     pub port: u16,
     /// Address and port of the container.
     pub target: SocketAddr,
@@ -96,58 +98,62 @@ pub struct IngressPort {
 pub struct Problem {
     /// The network that has the problem.
     pub vni: Option<Vni>,
-    /// Name or address of the other host.
+    /// Name or address of the host that the problem concerns.
     pub host: Option<String>,
     /// What is wrong.
     pub msg: String,
-    /// How to correct it.
+    /// How to correct the problem.
     pub details: String,
-    /// Whether it affects no container. Versions before 0.3.0 do not send it.
+    /// Whether the problem is only a warning, because it affects no container.
+    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub warning: bool,
 }
 
-/// What another program asks the agent.
+/// A request to the agent, from the plugin `vxlan-overlay` or from `cnm`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {
-    /// Whether this host can take part in a network. ADD asks before it reserves an address.
+    /// Asks whether this host can take part in a network. ADD sends this request before it reserves an address.
     Check(Check),
-    /// How the cluster defines a network. `cnm network create` asks before it chooses subnets.
+    /// Asks for the cluster's definition of a network. `cnm network create` sends this request before it chooses
+    /// subnets.
     Find {
         /// The network's name.
         name: String,
     },
-    /// Advertises a network that was created on this host, so that the others can create the same.
+    /// Advertises a network that was created on this host, so that other hosts can create it with the same settings.
     Define(OverlayDefinition),
-    /// Says that `cnm network rm` was run on this host. The network ends with the last host that has it, and may be
-    /// created in another way.
+    /// Reports that `cnm network rm` was run on this host, which may then create the network with other settings. The
+    /// cluster forgets the network when no host has it any more.
     Forget {
         /// The network's name.
         name: String,
     },
-    /// Sends no new ingress connections to a container of this host. The response comes when the other hosts know it.
+    /// Stops new ingress connections to a container of this host. The response is delayed until the other hosts have
+    /// had time to apply the change.
     Drain {
-        /// The names of the host's links to the container.
+        /// The names of the host ends of the container's veth pairs.
         links: Vec<String>,
     },
-    /// Everything that `cnm overlay` shows.
+    /// Asks for everything that `cnm overlay` shows.
     Status {},
-    /// Like [`Request::Status`], after a test of the VXLAN ports of all other hosts. It takes up to four seconds.
+    /// Like [`Request::Status`], but first tests the VXLAN ports of all other hosts, which takes up to four seconds.
     Examine {},
-    /// The networks of the other hosts.
+    /// Asks for the definitions of the networks that other hosts have created.
     Networks {},
-    /// The tunnel address for a network whose configuration names none. ADD asks before it creates the VXLAN device.
+    /// Asks which tunnel address to use for a network whose configuration sets none. ADD sends this request before it
+    /// creates the VXLAN device.
     Tunnel {
         /// VXLAN network identifier.
         vni: Vni,
     },
-    /// Makes all hosts forget one whose agent does not run. Its host subnets are free then.
+    /// Removes a host whose agent is not running from the cluster, which frees its host subnets.
     Remove {
-        /// Its name or address.
+        /// The host's name or address.
         host: String,
     },
-    /// Makes all hosts forget this one. The agent must be ended afterwards.
+    /// Removes this host from the cluster. The caller must stop the agent afterwards.
     Leave {},
 }
 
@@ -157,36 +163,39 @@ pub enum Request {
 pub struct Check {
     /// VXLAN network identifier.
     pub vni: Vni,
-    /// What must be the same on all hosts.
+    /// The settings that must be the same on all hosts.
     #[serde(flatten, serialize_with = "DefinitionInCheck::serialize")]
     pub definition: LinkSettings,
     /// Tunnel address of this host.
     pub local: IpAddr,
-    /// What selects `local`. Version 0.1.0 does not send it.
+    /// How the plugin has chosen the tunnel address `local`.
+    // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
-    /// The subnets from which this host assigns addresses. Those in `host_prefixes` are only a wish.
+    /// The host subnets from which the plugin would assign addresses. The agent may replace a host subnet that lies in
+    /// one of the subnets of `host_prefixes`.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the host subnets. Empty in requests of
-    /// 1d1cf5d, which assigns addresses from `host_subnets` in any case.
+    /// The subnets that are divided between the hosts, each with the prefix length of its host subnets.
+    // COMPAT(0.1.0-beta): that version omits the field, and always assigns addresses from `host_subnets`.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
-    /// The addresses that the container requests.
+    /// The static IP addresses that were requested for the container.
     #[serde(default)]
     pub requested: BTreeSet<IpAddr>,
-    /// Whether a container will be connected, so that this host needs its host subnets.
+    /// Whether a container is about to be connected, so that the agent must claim host subnets for this host.
     #[serde(default)]
     pub claim: bool,
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
-    /// Whether containers are cut off from other networks. Versions before 0.3.0 do not send it.
+    /// Whether containers are cut off from other networks.
+    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
 }
 
-/// The keys of a [`LinkSettings`] in a [`Check`], which has `encrypted` only if it is true.
+/// Serializes [`LinkSettings`] inside a [`Check`], where `encrypted` is omitted if it is false.
 #[derive(Serialize)]
 #[serde(remote = "LinkSettings")]
 struct DefinitionInCheck {
@@ -198,20 +207,20 @@ struct DefinitionInCheck {
     encrypted: bool,
 }
 
-/// What selects the tunnel address of a host.
+/// How a host's tunnel address (the `local` address of its VXLAN device) was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LocalSource {
-    /// Nothing in the configuration: the address of the agent, or that of the default route.
+    /// The configuration sets no address, so the tunnel uses the agent's address or the default route's source address.
     Default,
-    /// The interface to which the VXLAN device is bound.
+    /// The address belongs to the interface to which the VXLAN device is bound.
     Interface,
-    /// The configuration. No other address may replace it.
+    /// The configuration sets the address, so the agent must never replace it.
     Fixed,
 }
 
 impl Check {
-    /// The host subnets that the configuration fixes, so that the agent cannot choose others.
+    /// Returns the host subnets that the configuration sets explicitly. The agent must not replace them.
     #[must_use]
     pub fn fixed_subnets(&self) -> Vec<IpNet> {
         let host_subnets = self.host_subnets.iter().copied();
@@ -227,12 +236,12 @@ pub struct HostSubnets {
     /// The subnets from which this host assigns addresses.
     #[serde(rename = "parts")]
     pub subnets: BTreeSet<IpNet>,
-    /// The address of this host in each subnet.
+    /// The gateway address of this host's bridge in each subnet.
     pub gateways: BTreeSet<IpAddr>,
     /// The MAC address of the gateways.
     #[serde(default, rename = "gatewayMac")]
     pub gateway_mac: Option<String>,
-    /// The addresses in the host subnets that containers on other hosts have.
+    /// The addresses in this host's subnets that containers on other hosts use. IPAM must not assign them.
     pub used: BTreeSet<IpAddr>,
 }
 
@@ -243,22 +252,23 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The layout of the firewall tables to which the agent writes the hosts.
+        /// The layout version of the nftables tables in which the agent lists the hosts that may send VXLAN packets.
         firewall_layout: u32,
         /// This host's subnets, if the request asks for them.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
         host_subnets: Option<HostSubnets>,
     },
-    /// What is wrong, and how to correct it.
+    /// The agent has refused the request.
     Refused {
-        /// The reason.
+        /// What is wrong, and how to correct it.
         error: Problem,
     },
     /// The response to [`Request::Find`], [`Request::Define`] and [`Request::Forget`].
     Network {
-        /// The network. `None` if no host has it.
+        /// The network's definition. `None` if no host has the network.
         network: Option<OverlayDefinition>,
-        /// Whether no host has removed the network since it was created, so that it must not be created in another way.
+        /// Whether this host must create the network with exactly this definition. After a removal of the network,
+        /// other settings are allowed.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
     },
@@ -269,19 +279,19 @@ pub enum Response {
     },
     /// The response to [`Request::Networks`].
     Networks {
-        /// One definition for each name.
+        /// One definition for each network name.
         networks: Vec<OverlayDefinition>,
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {
-        /// `None`: that of the default route, because other hosts use theirs.
+        /// The tunnel address. `None`: use the default route's source address, as other hosts do.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].
     Removed {
         /// The name of the host.
         host: String,
-        /// The host subnets that it had.
+        /// The host subnets that the removed host had.
         subnets: BTreeSet<IpNet>,
     },
     /// The response to [`Request::Status`] and [`Request::Examine`].

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LinkSettings, Vni};
 
-/// A network, as `cnm network create` can create it on each host.
+/// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OverlayDefinition {
@@ -31,19 +31,20 @@ pub struct OverlayDefinition {
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
-    /// Whether containers are cut off from other networks. Versions before 0.3.0 do not send it, so read it by
-    /// [`OverlayDefinition::is_internal`].
+    /// Whether containers are cut off from other networks. Read it with [`OverlayDefinition::is_internal`].
+    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
-    /// The other options that are the same on all hosts, unless they have their default values. `None`: from a file, or
-    /// by a version before 0.3.0.
+    /// The remaining options that must be the same on all hosts, without options that have their default value. `None`
+    /// if the network comes from a configuration file, or from a version before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<BTreeMap<String, String>>,
-    /// Rises each time the network is created in another way than the cluster has it. Versions before 0.3.0 do not send
-    /// it.
+    /// A counter that rises each time the network is created with settings that differ from the cluster's definition.
+    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// How it was created. `None`: from a file, with flags for one host, or by version 0.1.0.
+    /// The program that created the network. `None` if the network comes from a configuration file, was created with
+    /// host-specific flags, or by version 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
 }
@@ -52,7 +53,7 @@ pub struct OverlayDefinition {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Creator {
-    /// `cnm network create`, with these flags beside the subnets.
+    /// `cnm network create`, with these flags in addition to the subnets.
     Cnm(CreateFlags),
     /// `podman network create`.
     Podman,
@@ -77,7 +78,7 @@ pub struct CreateFlags {
 }
 
 impl OverlayDefinition {
-    /// A network with a definition, and no further options.
+    /// Creates a definition from link settings, without an MTU or further options.
     #[must_use]
     pub fn new(vni: Vni, definition: &LinkSettings) -> Self {
         let LinkSettings { name, port, subnets, encrypted, .. } = definition.clone();
@@ -98,7 +99,7 @@ impl OverlayDefinition {
         }
     }
 
-    /// The first setting that another definition of the network contradicts, with the value here and the one there.
+    /// Returns the first setting in which two definitions differ, as (name, value in `self`, value in `other`).
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<(String, String, String)> {
         for ((setting, here), (_, there)) in self.settings().into_iter().zip(other.settings()) {
@@ -122,9 +123,11 @@ impl OverlayDefinition {
         None
     }
 
-    /// What must be the same on all hosts. A value is `None` if the host has not said it.
+    /// Returns the name and value of each setting that must be the same on all hosts. A value is `None` if it is
+    /// unknown.
     fn settings(&self) -> [(&'static str, Option<String>); 7] {
-        // Without `..`, so that a new field does not compile until it is listed here. The MTU may differ for a while.
+        // The pattern has no `..`, so that a new field cannot be forgotten here. The MTU is not compared, because it
+        // may be changed on one host after the other.
         let Self {
             name: _,
             vni,
@@ -151,7 +154,8 @@ impl OverlayDefinition {
         ]
     }
 
-    /// Whether containers are cut off from other networks. `None` if the host has not said it.
+    /// Whether containers are cut off from other networks. Returns `None` if the defining host does not report this
+    /// setting.
     #[must_use]
     pub const fn is_internal(&self) -> Option<bool> {
         match (self.internal, &self.creator) {

@@ -8,25 +8,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LinkSettings, Problem, Vni};
 
-/// The cluster, as this host sees it. Agents of other versions may report less.
+/// The cluster, as this host sees it. Agents of other versions may omit fields.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// The version of the agent on this host. 1d1cf5d and 22bfaad do not report it.
+    /// The version of the agent on this host.
+    // COMPAT(0.1.0): versions before 0.2.0 omit the field.
     pub version: Option<String>,
-    /// The name of this host. Version 0.1.0 does not report it, nor the address and the host subnets.
+    /// The name of this host.
+    // COMPAT(0.1.0): that version omits `name`, `address` and `subnets`.
     pub name: Option<String>,
-    /// Where the agent on this host receives datagrams.
+    /// The UDP address of the agent on this host.
     pub address: Option<SocketAddr>,
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
-    /// The layout of the firewall tables to which the agent writes the hosts. 1d1cf5d does not report it.
+    /// The layout version of the nftables tables in which the agent lists the hosts that may send VXLAN packets.
+    // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
     pub hosts: Vec<Host>,
     /// The networks in which this host takes part.
     pub networks: Vec<Network>,
-    /// What an administrator should correct.
+    /// The problems that an administrator should correct.
     pub problems: Vec<Problem>,
     /// Bytes that the agent has sent to other agents.
     pub sent_bytes: u64,
@@ -36,47 +39,49 @@ pub struct Status {
     pub refused_datagrams: BTreeMap<String, u64>,
 }
 
-/// Another host.
+/// The status of another host of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Host {
-    /// Its name.
+    /// The host's name.
     pub name: String,
-    /// Where its agent receives datagrams.
+    /// The UDP address of the host's agent.
     pub address: SocketAddr,
-    /// Whether a heartbeat of its agent has arrived lately.
+    /// Whether a heartbeat of the host's agent has arrived recently.
     pub alive: bool,
-    /// Whether the host does not answer at all. Its containers are removed, and it stays listed for a day, or
-    /// as long as it has host subnets.
+    /// Whether the host neither sends heartbeats nor answers pings. The entries for its containers are then removed.
+    /// The host stays listed for a day, or as long as it has host subnets.
     #[serde(default)]
     pub down: bool,
-    /// The version of its agent. `None` if the agent on this host is 1d1cf5d, or if it is 22bfaad and that one is
-    /// 1d1cf5d.
+    /// The version of the host's agent, if known.
+    // COMPAT(0.1.0): an agent of 0.1.0-beta never reports the field, and one of 0.1.0 lacks it for hosts with
+    // 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
-    /// Time since any host has received a heartbeat of its agent.
+    /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
     pub silence_seconds: f64,
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
-    /// Whether the packets of containers to this host are encrypted. `None`: it has no network in common with this one,
-    /// or the agent on this host is 1d1cf5d.
+    /// Whether container traffic to the host is encrypted. `None` if the two hosts have no network in common.
+    // COMPAT(0.1.0-beta): that version omits the field.
     #[serde(default)]
     pub encryption: Option<Encryption>,
-    /// Its tunnel address in each network.
+    /// The host's tunnel address in each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
-    /// The networks in which it had no container when its last heartbeat arrived.
+    /// The networks in which the host had no container when its last heartbeat arrived.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub idle_networks: BTreeSet<Vni>,
-    /// Its host subnets.
+    /// The host subnets that the host uses, in all networks.
     #[serde(default)]
     pub subnets: BTreeSet<IpNet>,
-    /// The results of [`Request::Examine`](crate::Request::Examine). Empty if its agent cannot take part in the test.
+    /// The results of [`Request::Examine`](crate::Request::Examine). Empty if the host's agent cannot take part in the
+    /// test.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<TestedPort>,
 }
 
-/// The result of sending UDP packets to a VXLAN port of another host, and back to the same port of this one.
+/// The result of sending UDP packets to a VXLAN port of another host, and back to the same port of this host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TestedPort {
@@ -84,21 +89,21 @@ pub struct TestedPort {
     pub address: SocketAddr,
     /// Whether packets arrive in both directions.
     pub open: bool,
-    /// The size of the largest packets that arrive there, with the IP header.
+    /// The size of the largest packets that reach the other host, including the IP header.
     pub path_mtu: Option<u32>,
-    /// The time until the response.
+    /// The round-trip time of a probe.
     pub round_trip_seconds: Option<f64>,
 }
 
-/// Which packets of containers to another host are encrypted.
+/// How much of the container traffic to another host is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Encryption {
-    /// Those of all networks.
+    /// All networks that the two hosts have in common are encrypted.
     All,
-    /// Those of some networks.
+    /// Only some of the common networks are encrypted.
     Some,
-    /// Those of no network.
+    /// None of the common networks is encrypted.
     Nothing,
 }
 
@@ -117,7 +122,7 @@ pub struct Network {
 /// A container or a gateway.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Name of its host.
+    /// Name of the endpoint's host.
     pub host: String,
     /// MAC address.
     pub mac: String,

@@ -4,13 +4,13 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The first field, with the version of the format.
+/// The first field of a token. Its digit is the version of the format.
 const PREFIX: &str = "cnm1";
-/// The last field if the cluster has no key.
+/// The last field of a token if the cluster has no key.
 const INSECURE: &str = "insecure";
 /// The length of 32 bytes in base64.
 const KEY_LENGTH: usize = 44;
-/// How many digits of base64 in a row may be a part of a key. The words of messages are shorter.
+/// A run of at least this many base64 characters is hidden, because it may belong to a key. Ordinary words are shorter.
 const KEY_PART_LENGTH: usize = 16;
 
 /// What a host needs to join a cluster.
@@ -18,7 +18,7 @@ const KEY_PART_LENGTH: usize = 16;
 pub struct Token {
     /// The UDP port of the agents.
     pub port: u16,
-    /// The addresses of some hosts.
+    /// The addresses of the cluster's hosts that the new host contacts first.
     pub seeds: Vec<IpAddr>,
     /// The keys in base64. Empty with `insecure = true`.
     pub keys: Vec<String>,
@@ -28,7 +28,7 @@ impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX},{}", self.port)?;
         self.seeds.iter().try_for_each(|seed| write!(f, ",{seed}"))?;
-        // The keys are last, so that a token without its end is not valid.
+        // The keys are last, so that a truncated token is not valid.
         if self.keys.is_empty() { write!(f, ",{INSECURE}") } else { write!(f, ",{}", self.keys.join(",")) }
     }
 }
@@ -36,7 +36,8 @@ impl fmt::Display for Token {
 impl FromStr for Token {
     type Err = &'static str;
 
-    /// Ignores the command before the token, quotes, and the line breaks of a terminal. Errors do not repeat the key.
+    /// Parses a token as people paste it: a command before it, quotes and line breaks are ignored. Errors never contain
+    /// the key.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let start = text.find(PREFIX).ok_or("it does not begin with cnm1")?;
         let text: String = text[start..].chars().filter(|c| c.is_ascii_graphic() && !"'\"`\\".contains(*c)).collect();
@@ -63,7 +64,8 @@ impl FromStr for Token {
     }
 }
 
-/// Replaces all that may be a key, or a large part of one, in a message that repeats what the user has typed.
+/// Replaces everything that looks like a key, or a long piece of a key, by `…`. Use it for messages that quote user
+/// input.
 #[must_use]
 pub fn hide_keys(message: &str) -> String {
     let hide = |part: &str| {

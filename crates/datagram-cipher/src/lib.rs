@@ -1,7 +1,8 @@
 //! XChaCha20-Poly1305 for the datagrams of `overlay-agent`, as two functions that are not generic.
 //!
-//! Generic code is compiled with the crate that uses it. So the development build can optimise the cipher here, without
-//! optimising the agent. Otherwise, its simulation spends most of its time in the cipher.
+//! Generic code is compiled with the crate that instantiates it. Instantiating the cipher here lets the development
+//! build optimise it without optimising the whole agent. Otherwise, the agent's simulation tests spend most of their
+//! time in the cipher.
 
 #![forbid(unsafe_code)]
 
@@ -15,7 +16,8 @@ pub fn encrypt(key: &[u8; 32], nonce: &[u8; 24], associated: &[u8], text: &[u8])
     sealed.expect("only messages of more than 256 GB are refused")
 }
 
-/// Decrypts the result of [`encrypt`]. `None` if it was changed, or any other argument differs.
+/// Decrypts the result of [`encrypt`]. Returns `None` if `sealed` was modified, or if the key, the nonce or
+/// `associated` is wrong.
 #[must_use]
 pub fn decrypt(key: &[u8; 32], nonce: &[u8; 24], associated: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     XChaCha20Poly1305::new(key.into()).decrypt(nonce.into(), Payload { msg: sealed, aad: associated }).ok()

@@ -1,5 +1,5 @@
-//! Keeps this host and the cluster in step: reads this host's containers with their names and ports, and writes those
-//! of the other hosts.
+//! Synchronises this host with the cluster: advertises the local containers with their names and ports, and writes the
+//! remote containers to the kernel and the container DNS.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,10 +19,10 @@ pub(super) struct Dataplane {
     pub(super) kernel: OverlayTables,
     names: Box<dyn NameFiles>,
     pub(super) ingress: Box<dyn RoutingMesh>,
-    /// This host's networks, as the cluster knows them.
+    /// This host's networks, as they were last advertised to the cluster.
     pub(super) local: LocalNetworks,
     pub(super) round_trips: RoundTrips,
-    /// The changes that failed since everything was last compared, one sentence each.
+    /// One error message for each change that has failed since the last full update.
     pub(super) failures: BTreeSet<String>,
     /// Whether the ingress rules are not written yet, because not all hosts have answered after the start.
     is_ingress_deferred: bool,
@@ -41,8 +41,8 @@ impl Dataplane {
         }
     }
 
-    /// Advertises what is new on this host. Also writes the containers of the other hosts, unless the notifications in
-    /// `received` say that only containers of this host have changed.
+    /// Advertises the changes of this host's containers. Also rewrites the entries for remote containers, unless the
+    /// kernel's notifications in `received` concern only local containers.
     pub(super) async fn update(&mut self, received: Option<&Received>, cluster: &mut Cluster) -> anyhow::Result<()> {
         let updated = match received {
             Some(received) => self.kernel.update_local(received, cluster.remote())?,
@@ -75,12 +75,14 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Takes out the container behind some links. Returns the networks in which it has ingress ports.
+    /// Drains the container that the host's `links` lead to. Returns the networks in which the container has ingress
+    /// ports.
     pub(super) fn drain(&mut self, links: &[String]) -> Result<BTreeSet<String>, KernelError> {
         self.ingress.drain(links, &self.local, &self.kernel)
     }
 
-    /// Lets the ingress connections to a host wait for it. Call it before the cluster forgets the host.
+    /// Keeps the open ingress connections to an unreachable host, so that they continue if it returns soon. Call this
+    /// before the cluster forgets the host.
     pub(super) fn keep_connections(&mut self, agent: SocketAddr, cluster: &Cluster) {
         let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
         for vni in cluster.ingress_networks().into_keys() {
@@ -98,15 +100,15 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records the hosts whose containers are all known. Call it before each write: otherwise, the entries of a host
-    /// that then leaves would count as those of a previous process, and stay.
+    /// Records the hosts whose containers are all known. Call this before each write. Otherwise, if such a host leaves,
+    /// its entries would be mistaken for entries of the previous agent process, and kept.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
         }
     }
 
-    /// Compares the kernel and the names with the containers of the other hosts. Returns the networks of this host.
+    /// Updates the kernel's entries and the DNS names for all remote containers. Returns the networks of this host.
     fn write_all_remote(&mut self, cluster: &mut Cluster) -> Result<LocalNetworks, KernelError> {
         cluster.take_changes();
         self.note_complete_hosts(cluster);
@@ -119,8 +121,8 @@ impl Dataplane {
         Ok(networks)
     }
 
-    /// Writes changed containers of other hosts. With thousands of containers, a full update takes a hundred times as
-    /// long.
+    /// Writes the entries and names of only the changed remote containers. With thousands of containers, a full update
+    /// takes a hundred times as long.
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
@@ -138,7 +140,8 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Load-balances the ingress ports between the containers of all hosts. Until all are known, the old rules stay.
+    /// Load-balances the ingress ports between the containers of all hosts. Until all hosts are known, the old rules
+    /// stay.
     pub(super) fn write_ingress(&mut self, cluster: &Cluster) {
         self.is_ingress_deferred = !cluster.knows_all_hosts();
         if !self.is_ingress_deferred {
@@ -147,7 +150,8 @@ impl Dataplane {
         }
     }
 
-    /// Writes the firewall rules that are lost or deferred.
+    /// Writes the firewall rules that another program has deleted, and the ingress rules that were deferred at the
+    /// start.
     pub(super) fn restore_firewall(&mut self, cluster: &Cluster) {
         self.failures.extend(self.kernel.restore_senders());
         if self.is_ingress_deferred {

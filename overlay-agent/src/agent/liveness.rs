@@ -1,4 +1,4 @@
-//! Finds out whether a host without heartbeats is down, or only its agent.
+//! Finds out by ping whether a host that sends no heartbeats is down, or whether only its agent has stopped.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,15 +13,15 @@ use crate::probe::paths::Paths;
 use crate::probe::ping;
 use crate::probe::sockets::{Destination, ProbeSockets};
 
-/// How long a heartbeat must be missing until its host is pinged. Heartbeats are often this late, but a ping costs less
-/// than a late discovery.
+/// How long a heartbeat must be missing before its host is pinged. Heartbeats are often this late, but a needless ping
+/// does less harm than noticing a failed host late.
 const PING_AFTER: Duration = Duration::from_millis(500);
-/// How long a near host has to answer a ping. The kernel repeats a lost ARP request after a second.
+/// How long a nearby host has to answer a ping. The kernel repeats a lost ARP request after a second.
 const PING_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Pause between two pings of a host that answers although it sends no heartbeats.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The running pings.
+/// The running pings of hosts whose heartbeats are late.
 #[derive(Default)]
 pub(super) struct Liveness {
     pings: JoinSet<Probe>,
@@ -41,13 +41,14 @@ impl Liveness {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
-                // Its own address may have changed, or be behind NAT. A firewall may pass only the UDP ports.
+                // Also ping the host's WireGuard address and its gateways in the overlays: its underlay address may
+                // have changed or be behind NAT, and a firewall may pass only the UDP ports.
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
                 let others = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
                 let answers = ping::answers(sockets.clone(), host.ip(), others, timeout);
                 self.pings.spawn(async move {
-                    // Without CAP_NET_RAW, it cannot be pinged. Then a host without heartbeats counts as down.
+                    // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
                     let has_answered = answers.await;
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
@@ -58,7 +59,7 @@ impl Liveness {
         }
     }
 
-    /// Waits until a ping ends. `None` if none is running. Can be cancelled.
+    /// Waits until a ping ends. Returns `None` if no ping is running. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Probe> {
         let probe = self.pings.join_next().await?.ok()?;
         self.pinged.remove(&probe.host);
@@ -67,9 +68,10 @@ impl Liveness {
 }
 
 impl Probe {
-    /// Whether the host does not answer, or has no valid key, and still sends no heartbeats. Logs it if so.
+    /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
+    /// key. If so, logs the reason.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // Any machine answers pings, also one whose key was rotated because it was stolen.
+        // An answer alone is not enough: a stolen machine still answers pings after the cluster's key was rotated.
         let is_running = self.has_answered && members.may_have_key(self.host);
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {

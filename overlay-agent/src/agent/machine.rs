@@ -1,4 +1,5 @@
-//! Everything by which the agent reaches its host and the network, except its own files and its Unix socket.
+//! The agent's access to the kernel and the network, as a trait that the simulation can replace. The state files and
+//! the Unix socket are not part of it.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,7 +23,7 @@ use crate::notifications::Notifications;
 use crate::probe::sockets::{KernelSockets, ProbeSockets};
 use crate::{names, own_address};
 
-/// The host on which an agent runs: a real one, or one of the simulation.
+/// The host on which an agent runs: the real host, or a simulated host in tests.
 #[async_trait(?Send)]
 pub(super) trait Machine {
     /// See [`own_address::find`].
@@ -40,17 +41,18 @@ pub(super) trait Machine {
         own: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster>;
-    /// Opens the tables, the names and the ingress rules. `drained_path` is the file of the drained containers.
+    /// Opens the forwarding tables, the DNS files and the ingress rules. `drained_path` is the file that lists the
+    /// drained containers.
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
     /// See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;
     /// See [`names::watch_files`].
     fn watch_names(&self) -> Arc<Notify>;
-    /// The sockets for pings and port tests.
+    /// Returns the sockets for pings and port tests.
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets>;
 }
 
-/// The host of this process.
+/// The real host on which this process runs.
 pub(super) struct RealMachine;
 
 #[async_trait(?Send)]

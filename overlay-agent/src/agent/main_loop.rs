@@ -28,9 +28,9 @@ use crate::signals::Signal;
 use crate::socket::PendingRequest;
 use crate::state::StateDirectory;
 
-/// How often everything is compared without a notification of a change.
+/// How often the kernel is compared with the cluster, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the WireGuard device and its peers are compared with the cluster, and the names with the round-trip times.
+/// How often the WireGuard peers are updated, and the round-trip times in the DNS files.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,11 +41,11 @@ const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
 
 /// Why the main loop has ended.
 pub(super) enum Exit {
-    /// By SIGTERM.
+    /// The agent has received SIGTERM.
     Terminated,
-    /// The other hosts reach this one by another address.
+    /// The address of this host has changed.
     AddressChanged,
-    /// The other hosts reach this one only through its tunnels.
+    /// This host has turned out to be behind NAT, so the agent must restart with its WireGuard address.
     BehindNat,
 }
 
@@ -56,14 +56,14 @@ enum Work {
     LocalPorts,
     /// Advertise the containers of this host, after these notifications of the kernel.
     LocalEndpoints(Received),
-    /// Write these containers of other hosts.
+    /// Write the entries for these changed containers of other hosts.
     RemoteEndpoints(EndpointChanges),
     /// Compare the kernel with the cluster.
     Everything,
     Exit(Exit),
 }
 
-/// The agent of this host, as long as the host has one address.
+/// The state of the main loop. It is created anew whenever the host's address changes.
 pub(super) struct Agent<'a> {
     process: &'a mut Process,
     state: &'a mut StateDirectory,
@@ -74,10 +74,11 @@ pub(super) struct Agent<'a> {
     probe_sockets: Arc<dyn ProbeSockets>,
     liveness: Liveness,
     paths: Paths,
-    /// The last accepted request, if it was no ADD and lets this agent choose the host subnets. Commands that create a
-    /// network call STATUS first, and then send its definition, which lacks what a claim needs.
+    /// The last accepted [`Check`], unless it came from ADD or had fixed host subnets. Commands that create a network
+    /// call STATUS, and then send [`Request::Define`]. The definition alone is not enough to claim host subnets, so the
+    /// claim uses this check.
     last_status: Option<Check>,
-    /// The problems that are in the log.
+    /// The current problems that have been logged, so that each is logged only once.
     logged: BTreeSet<Problem>,
 }
 
@@ -195,7 +196,7 @@ impl<'a> Agent<'a> {
     async fn on_request(&mut self, request: PendingRequest) -> Work {
         let work = match request.request {
             Request::Drain { .. } => Work::LocalPorts,
-            // That releases the claim whose file was deleted.
+            // `cnm network rm` has deleted the claim's file. The full update notices that, and releases the claim.
             Request::Forget { .. } => Work::Everything,
             _ => Work::Nothing,
         };
@@ -216,13 +217,13 @@ impl<'a> Agent<'a> {
         Work::Everything
     }
 
-    /// Saves the other hosts, and what could not be saved before.
+    /// Saves the cluster's hosts, networks and seeds, and retries the files that could not be saved before.
     fn save_state(&mut self) {
         self.state.save_cluster(&self.cluster);
         self.state.retry();
     }
 
-    /// Does the work. Returns why the main loop must end, if it must.
+    /// Does the work that an event needs. Returns `Some` if the main loop must end.
     async fn perform(&mut self, work: Work) -> anyhow::Result<Option<Exit>> {
         match work {
             Work::Nothing => {}
@@ -260,7 +261,7 @@ impl<'a> Agent<'a> {
         Ok(None)
     }
 
-    /// What an administrator should correct.
+    /// Collects the current problems from all parts of the agent.
     fn problems(&self) -> Vec<Problem> {
         let mut problems = self.cluster.problems();
         problems.extend(self.paths.problems(&self.dataplane.local, self.cluster.members()));
@@ -281,7 +282,8 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// The networks whose packets take another way than those of the agent, although nothing configures that.
+    /// Returns a problem for each network whose tunnel address differs from the agent's address, although the
+    /// configuration does not ask for that.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
         let own = self.encryption.addresses.outside.ip();
         let mut problems = Vec::new();

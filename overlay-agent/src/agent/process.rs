@@ -1,4 +1,4 @@
-//! What the agent keeps when the address of its host changes.
+//! The state that lasts as long as the process, also when the main loop restarts with a new address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,21 +19,21 @@ use crate::probe::examine;
 use crate::signals::Signals;
 use crate::socket::{PendingRequest, Server};
 
-/// The configuration of the process, and its inputs that do not depend on an address.
+/// The agent's configuration, signals, Unix socket and open requests. None of them depends on the host's address.
 pub(super) struct Process {
     pub(super) machine: Box<dyn Machine>,
     config_path: PathBuf,
-    /// The file with the containers that `cnm drain` has taken out.
+    /// The file that lists the containers for which `cnm drain` was run.
     pub(super) drained_path: PathBuf,
     pub(super) config: Config,
     pub(super) signals: Signals,
     pub(super) server: Server,
-    /// The requests that wait for other hosts, and since when.
+    /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
-    /// The requests about networks with `ingress`, until the agent knows its host and the others. If ADD has run before
-    /// the agent's first start, only a CHECK or STATUS reports `ingress`.
+    /// The latest check of each `ingress` network, kept until the agent has read this host's networks. If ADD ran
+    /// before the agent's first start, the agent learns of `ingress` only from a later CHECK or STATUS.
     pub(super) ingress_checks: BTreeMap<Vni, Check>,
-    /// The requests of the status that wait for their probes.
+    /// The status requests that wait for their probes.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
     pub(super) names_changed: Arc<Notify>,
@@ -56,7 +56,8 @@ impl Process {
             metrics::serve(address, server.client()).await?;
         }
 
-        // Requests wait in the socket from here on. An address may come much later, and must not delay the boot.
+        // Report readiness now, because the socket already queues requests. Waiting for the host's address could delay
+        // the boot for a long time.
         system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
 
         let config_path = config_path.to_owned();
@@ -78,7 +79,7 @@ impl Process {
         })
     }
 
-    /// Adds a request to [`Process::ingress_checks`], if it is one of those.
+    /// Adds a request to [`Process::ingress_checks`], if it is a check of a network with `ingress`.
     pub(super) fn note_ingress(&mut self, request: &Request) {
         if let Request::Check(check) = request
             && check.ingress

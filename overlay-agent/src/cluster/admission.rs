@@ -12,19 +12,19 @@ use super::records::{KnownHost, Member};
 use super::usage::Usage;
 use crate::problem::{Problem, network_problem};
 
-/// How long ADD may wait. The plugin gives up after five seconds.
+/// How long the agent may delay its response to ADD. The plugin gives up after five seconds.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// How much later than a request a heartbeat must arrive, so that its host certainly was alive at the time of the
-/// request. Other hosts relay a heartbeat for this time.
+/// How long other hosts may relay a heartbeat. A heartbeat that arrives this much later than a request proves that its
+/// host was alive at the time of the request.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
 
-/// How many hosts an error names.
+/// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
 
 /// The decision about a [`Check`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
-    /// It depends on other hosts: ask again when something has changed.
+    /// The decision depends on other hosts: ask again when something has changed.
     Pending,
     /// The network, or a requested address, conflicts with another host.
     Refused(Problem),
@@ -32,11 +32,12 @@ pub enum Admission {
     Accepted(Option<HostSubnets>),
 }
 
-/// Checks that no other host has a different definition, the same tunnel address, an address in the network, or one
-/// of the fixed host subnets.
+/// Checks that a network does not conflict with another host. That host must not have different settings, the same
+/// tunnel address, an underlay address inside the network's subnets, or one of the fixed host subnets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
     definition::check(check, members.other_machines())?;
-    // With running containers, the route exists already, and it is reported as a problem.
+    // If the network already exists here, so does the route that hides the other host. Refusing would not help, so that
+    // case is only reported as a problem.
     if !members.this.networks.contains_key(&check.vni)
         && let Some(problem) = find_covered_host(check.vni, &check.definition, members)
     {
@@ -51,7 +52,8 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
     Ok(())
 }
 
-/// The decision if an endpoint on another host has a requested address. It is pending while that host may be down.
+/// Refuses a static IP address that an endpoint on another host uses. The decision is pending until that host is known
+/// to be alive. Returns `None` if there is no conflict.
 pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &check.requested {
         for host in members.other_machines() {
@@ -68,7 +70,8 @@ pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Du
     None
 }
 
-/// The decision after this host has claimed what the request needs.
+/// Decides on a request after the claim was made. An ADD is pending until the host subnets are settled and have a free
+/// address.
 pub(super) fn decide(
     check: &Check,
     members: &Members,
@@ -88,7 +91,7 @@ pub(super) fn decide(
     }
 }
 
-/// The decision if no host subnet is free.
+/// Refuses a request because no host subnet is free, and names the hosts that are down but still hold host subnets.
 pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("other hosts have all parts of {subnet}");
     let mut advice = "create the network with a larger subnet and smaller parts on all hosts: \

@@ -1,5 +1,5 @@
-//! What was last done with each network anywhere in the cluster: it was created, or removed from the last host that
-//! had it. Every host stores all entries, so a network outlives the hosts that have it.
+//! The catalog of the cluster's networks: for each name, the latest definition or a record of its removal. Every host
+//! stores all entries, so a definition is still known when the hosts that created the network are gone.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,17 @@ use crate::clock::unix_time;
 /// How long the entry of a removed network is kept, in seconds.
 const REMOVAL_LIFETIME: u64 = 30 * 24 * 3600;
 
-/// The entries by the names of the networks.
+/// The latest definition or removal of each network, by the network's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// Of two entries for one name, the greater one replaces the other.
+/// The definition or removal of one network. Of two entries for the same name, the greater by `Ord` wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// When it was written (Unix time). It is later than the entry that it replaces, whatever the clocks say.
+    /// When the entry was written (Unix time). Always later than the entry that it replaces, even if the hosts' clocks
+    /// differ.
     changed: u64,
-    /// `None`: the network was removed.
+    /// The definition, or `None` if the network was removed.
     network: Option<OverlayDefinition>,
 }
 
@@ -37,7 +38,7 @@ pub(super) fn safety(network: &OverlayDefinition) -> Safety {
 }
 
 impl Catalog {
-    /// The network with a name, unless it was removed.
+    /// Returns the definition of the network `name`, unless the network was removed.
     pub(super) fn get(&self, name: &str) -> Option<&OverlayDefinition> {
         self.0.get(name)?.network.as_ref()
     }
@@ -48,15 +49,15 @@ impl Catalog {
         self.0.insert(name.to_owned(), Entry { changed, network });
     }
 
-    /// Notes a network that this host has, unless the catalog has one of its name. An entry that another host writes
-    /// at the same time replaces this one.
+    /// Adds a network that this host has, unless the catalog has a definition with its name. The entry's time is not
+    /// updated, so a concurrent entry of another host wins.
     pub(super) fn keep(&mut self, network: &OverlayDefinition) {
         let entry = self.0.entry(network.name.clone()).or_insert(Entry { changed: 0, network: None });
         entry.network.get_or_insert_with(|| network.clone());
     }
 
-    /// Notes a network that was created while the agent did not run. It replaces one that is less safe, and the same
-    /// one if that lacks the options.
+    /// Adds a network that was created while the agent was not running. It replaces the catalog's definition only if it
+    /// is safer, or if it is equal and adds the missing `options`.
     pub(super) fn add_old(&mut self, network: OverlayDefinition) {
         let is_replaced = |current: &OverlayDefinition| {
             let adds_options = current.options.is_none() && network.options.is_some();
@@ -69,7 +70,7 @@ impl Catalog {
         }
     }
 
-    /// Takes over the newer entries of other hosts, and forgets old removals.
+    /// Copies the newer entries of other hosts, and forgets old removals.
     pub(super) fn merge<'a>(&mut self, others: impl Iterator<Item = &'a Self>) {
         for (name, entry) in others.flat_map(|other| &other.0) {
             if self.0.get(name).is_none_or(|own| own < entry) {
@@ -80,7 +81,7 @@ impl Catalog {
         self.0.retain(|_, entry| entry.network.is_some() || now.saturating_sub(entry.changed) < REMOVAL_LIFETIME);
     }
 
-    /// The entries that none of the others has.
+    /// Returns the entries that are in none of the other `catalogs`.
     pub(super) fn without<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Self {
         let mut rest = self.clone();
         others.for_each(|other| rest.0.retain(|name, entry| other.0.get(name) != Some(entry)));

@@ -1,10 +1,10 @@
 //! The claims of this host on host subnets: a state machine without I/O, which gets the time and the other hosts as
 //! input.
 //!
-//! A claim is new, then announced by gossip, and a second later in use. If two hosts have claimed the same host subnet,
-//! the earlier claim stays. Of two new ones, that of the lower host id does. The other host takes the next free subnet.
-//! So two hosts can only use one subnet during a partition; afterwards, one of them gets another for its new
-//! containers.
+//! A new claim is announced by gossip, and comes into use a second later. If two hosts have claimed the same host
+//! subnet, the earlier claim wins. If both claims are new, the lower host id wins. The loser takes the next free
+//! subnet. So two hosts can use the same subnet only during a network partition. Afterwards, the loser gets another
+//! subnet for its new containers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ const CLAIM_TIME: Duration = Duration::from_secs(1);
 /// How often [`OwnClaim::used`] is updated, in seconds.
 const USED_INTERVAL: u64 = 3600;
 
-/// The claims of this host.
+/// This host's claims on host subnets, in all networks.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     pub(super) networks: BTreeMap<Vni, OwnClaim>,
@@ -40,13 +40,13 @@ pub(super) struct Claims {
 /// What this host has claimed in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
-    /// What the other hosts know.
+    /// The claim as it is advertised to the other hosts.
     pub(super) claim: Claim,
     /// When this host last had a container in the network (Unix time), in steps of an hour.
     pub(super) used: u64,
 }
 
-/// The hosts that compete for host subnets, at one time.
+/// Everything that decides who gets a host subnet: this host's identity, the other hosts' claims, and the current time.
 pub(super) struct Competition<'a> {
     pub(super) own_id: HostId,
     pub(super) own_address: SocketAddr,
@@ -57,29 +57,29 @@ pub(super) struct Competition<'a> {
 /// The order of claims. If several hosts have claimed one host subnet, it belongs to the host with the lowest rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Since when the host uses the subnet. The highest value if it does not yet.
+    /// Since when the host has used the subnet (Unix time). `u64::MAX` if the claim is still new.
     since: u64,
     id: HostId,
     address: SocketAddr,
 }
 
-/// The error that other hosts have all host subnets of a network's subnet.
+/// The error that no host subnet of this subnet is free.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Exhausted(pub(super) IpNet);
 
-/// What has become of a claim on a host subnet.
+/// The outcome of a claim on a host subnet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Settled {
-    /// No host has contradicted it, so the subnet is in use.
+    /// No host has contradicted the claim, so the subnet is in use.
     Won,
-    /// Another host was first, before this one has used the subnet.
+    /// Another host has won the subnet before this host began to use it.
     Yielded,
-    /// Another host was first, and both have used the subnet.
+    /// Another host has won the subnet, but both hosts have already used it.
     Lost { network: String, subnet: IpNet, replacement: Option<IpNet> },
 }
 
 impl OwnClaim {
-    /// Until when the host subnets belong to this host if its agent does not run (Unix time).
+    /// Returns the Unix time until which the host subnets belong to this host, even if its agent is not running.
     pub(crate) const fn expires(&self) -> u64 {
         self.used + CLAIM_LIFETIME
     }
@@ -106,8 +106,8 @@ impl Claims {
         &mut own.claim
     }
 
-    /// Claims a host subnet of each subnet in which this host has none, or few free addresses. Those that the request
-    /// fixes are in use at once. Returns whether the claim has changed.
+    /// Claims a new host subnet in each subnet where this host has none, or is running out of addresses. Host subnets
+    /// that the request sets explicitly are in use at once. Returns whether the claim has changed.
     pub(super) fn claim(
         &mut self,
         check: &Check,
@@ -145,7 +145,7 @@ impl Claims {
                 continue;
             }
 
-            // Containers may use the host subnet of the bridge already.
+            // If the bridge already has a gateway address, prefer its host subnet: containers may be using it.
             let of_bridge = usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
             if let Some(host_subnet) = of_bridge.filter(|host_subnet| competition.is_free(claim, subnet, *host_subnet))
             {
@@ -164,7 +164,7 @@ impl Claims {
         Ok(before.as_ref() != Some(claim))
     }
 
-    /// Notes that the other hosts were sent all claims.
+    /// Records that all claims were sent to the other hosts, which starts the [`CLAIM_TIME`] of new claims.
     pub(super) fn mark_announced(&mut self, now: Instant) {
         for (vni, own) in &self.networks {
             for (host_subnet, _) in own.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
@@ -173,7 +173,8 @@ impl Claims {
         }
     }
 
-    /// Replaces the host subnets that belong to other hosts, and begins to use those that no host has contradicted.
+    /// Replaces the host subnets that belong to other hosts, and begins to use the new host subnets that no host has
+    /// contradicted.
     pub(super) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
@@ -185,7 +186,7 @@ impl Claims {
                 let is_due = self.announced.get(&(vni, host_subnet)).is_some_and(|time| now - *time >= CLAIM_TIME);
 
                 if ahead > 0 {
-                    // The hosts that have claimed this subnet at the same time take different ones.
+                    // Skip one free subnet for each better-ranked loser, so that the losers do not collide again.
                     let replacement = other_parts(subnet, host_subnet)
                         .filter(|candidate| competition.is_free(claim, subnet, *candidate))
                         .nth(ahead - 1);
@@ -209,7 +210,8 @@ impl Claims {
         settled
     }
 
-    /// Renews the claims in networks with containers, and ends those that have expired. Returns whether any has.
+    /// Renews the claims in networks with containers, and deletes expired claims. Returns whether any claim has
+    /// expired.
     pub(super) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
         let count = self.networks.len();
         self.networks.retain(|vni, own| {
@@ -221,18 +223,18 @@ impl Claims {
         self.networks.len() != count
     }
 
-    /// Ends the claim in a network. Returns whether there was one.
+    /// Releases this host's claim in a network. Returns whether there was a claim.
     pub(super) fn release(&mut self, vni: Vni) -> bool {
         self.networks.remove(&vni).is_some()
     }
 
-    /// Lets the host subnets that are older than a time rank like new claims, because other hosts may have taken them.
-    /// Returns whether there were any.
+    /// Redates the claims that are older than `unix_time` to that time, so that they lose against hosts that have taken
+    /// the same subnets meanwhile. Returns whether any claim was redated.
     pub(super) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
             if claim.subnets.values().flatten().any(|since| *since < unix_time) {
-                // Their order stays, because the oldest has the gateway.
+                // Keep the order of the host subnets, because the oldest contains the gateway.
                 let in_use = claim.subnets_in_use().into_iter().zip(unix_time..);
                 claim.subnets.extend(in_use.map(|(subnet, since)| (subnet, Some(since))));
                 is_changed = true;
@@ -241,13 +243,13 @@ impl Claims {
         is_changed
     }
 
-    /// The host subnets that are in use in a network, with their gateways.
+    /// Returns the host subnets that are in use in a network, with their gateways.
     pub(super) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
 
-        // The host's address would not do for the MAC, because another host may get it. The host subnet tells copies of
-        // a virtual machine apart.
+        // Derive the gateway's MAC from the host id, not from the host's IP address, which another host may get later.
+        // Mix in the host subnet, because clones of a virtual machine have the same id.
         let Mac([.., a, b, c, d]) = Mac::of_ip(in_use.first()?.addr());
         let new_mac = Mac::of_gateway(own_id as u32 ^ u32::from_be_bytes([a, b, c, d]));
         let gateways = claim.network.host_prefixes.keys().filter_map(|subnet| {
@@ -263,8 +265,8 @@ impl Claims {
         })
     }
 
-    /// Whether one more container gets an address of each subnet. While another host subnet is being claimed, that must
-    /// be certain.
+    /// Whether each subnet has a free address for one more container. While a further host subnet is being claimed, the
+    /// addresses of ADDs in progress count as used.
     pub(super) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -276,7 +278,7 @@ impl Claims {
         })
     }
 
-    /// The host that has used addresses of a fixed host subnet before this one.
+    /// Returns the host that began to use addresses of the `fixed` host subnet before this host did.
     pub(super) fn earlier_user<'a>(
         &self,
         vni: Vni,
@@ -297,7 +299,7 @@ impl Competition<'_> {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }
 
-    /// The ranks of the other hosts that have claimed a host subnet of `subnet`.
+    /// Returns the ranks of the other hosts that claim `host_subnet`, which lies in `subnet`.
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
@@ -310,14 +312,14 @@ impl Competition<'_> {
         })
     }
 
-    /// Whether a host subnet of `subnet` is neither in this host's `claim` nor in that of another host.
+    /// Whether `host_subnet` is neither in this host's `claim` nor claimed by another host.
     fn is_free(&self, claim: &Claim, subnet: IpNet, host_subnet: IpNet) -> bool {
         !claim.subnets.contains_key(&host_subnet)
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// The time for a new host subnet. It is later than those of the claim's others, because the oldest has the
-    /// gateway.
+    /// Returns the start time for a new host subnet. It is later than the times of the claim's other host subnets,
+    /// because the oldest must remain the one with the gateway.
     fn next_claim_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }

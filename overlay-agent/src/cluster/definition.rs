@@ -13,17 +13,18 @@ use super::records::Member;
 use crate::networks::{LinkSettings, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// A setting in which the definitions of this host and another one differ.
+/// A link setting that differs between this host and another host.
 pub(super) struct Difference {
     setting: &'static str,
     here: String,
     there: String,
-    /// Whether the hosts exchange endpoints in spite of it, so that it can be changed on one host after the other.
+    /// Whether the hosts still exchange endpoints despite the difference, so that the setting can be changed on one
+    /// host after the other.
     is_gradual: bool,
 }
 
 impl Difference {
-    /// Finds the first difference. Gradual ones come last.
+    /// Finds the first difference. Differences that disconnect the hosts take precedence over gradual differences.
     pub(super) fn find(here: &LinkSettings, there: &LinkSettings) -> Option<Self> {
         // A host that has no addresses in the network yet does not know its subnets.
         let has_other_subnets = !here.subnets.is_empty() && !there.subnets.is_empty() && here.subnets != there.subnets;
@@ -49,7 +50,7 @@ impl Difference {
         Self { setting, here: here.to_string(), there: there.to_string(), is_gradual: false }
     }
 
-    /// Describes the difference to `host`.
+    /// Describes the difference between this host and `host` as a problem.
     pub(super) fn problem(&self, vni: Vni, network: &str, host: &str) -> Problem {
         let what = format!("the {} is {} on this host and {} on {host}", self.setting, self.here, self.there);
         let advice = if self.is_gradual {
@@ -75,7 +76,8 @@ pub(super) fn is_compatible(first: &LinkSettings, second: &LinkSettings) -> bool
     Difference::find(first, second).is_none_or(|difference| difference.is_gradual)
 }
 
-/// Finds the definition that most hosts have. The result is the same on all hosts, even if two are equally frequent.
+/// Finds the definition that most hosts have. The result is the same on all hosts, even if two definitions are equally
+/// frequent.
 pub(super) fn most_frequent<'a>(definitions: impl Iterator<Item = &'a LinkSettings>) -> Option<&'a LinkSettings> {
     let mut counts: BTreeMap<&LinkSettings, usize> = BTreeMap::new();
     definitions.for_each(|definition| *counts.entry(definition).or_default() += 1);
@@ -113,7 +115,7 @@ pub(super) fn check<'a>(check: &Check, hosts: impl Iterator<Item = &'a Member> +
     Ok(())
 }
 
-/// Finds out whether another host has a network of this name with another VNI.
+/// Returns a problem if another host has a network with the same name but a different VNI.
 pub(super) fn find_other_vni(vni: Vni, name: &str, host: &Member) -> Option<Problem> {
     if host.networks.contains_key(&vni) {
         return None;
@@ -122,14 +124,14 @@ pub(super) fn find_other_vni(vni: Vni, name: &str, host: &Member) -> Option<Prob
     Some(Difference::new("VNI", vni, other_vni).problem(vni, name, &host.record.name))
 }
 
-/// The problem that this host and another one have the same tunnel address.
+/// Returns the problem that this host and another host have the same tunnel address.
 pub(super) fn same_vtep(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
     let advice =
         "give each host an address of its own, or select another one with `local` in the network configuration";
     network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
 }
 
-/// The problem that this host and another one assign addresses from the same host subnet.
+/// Returns the problem that this host and another host assign addresses from the same host subnet.
 pub(super) fn same_subnet(check: &Check, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
     let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; otherwise, \

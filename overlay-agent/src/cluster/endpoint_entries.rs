@@ -1,8 +1,8 @@
-//! Endpoints as gossip entries.
+//! Encodes endpoints as gossip entries, and decodes them.
 //!
 //! chitchat never sends a value that is larger than a message, nor any later value of the same host. So an endpoint
-//! with thousands of names or ports is split: the entry of its MAC address has the first ones, and further entries have
-//! the rest. Agents of 1d1cf5d and 22bfaad ignore those.
+//! with thousands of names or ports is split: the entry of its MAC address has the first names and ports, and further
+//! entries have the rest. Agents before 0.2.0 ignore the further entries.
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,23 @@ use model::Mac;
 use super::records::{EndpointRecord, Endpoints, decode, encode};
 use crate::networks::Endpoint;
 
-/// The largest endpoint in one entry, in bytes. A message has 65,507.
+/// The maximum size of an endpoint that is sent as one entry, in bytes. A chitchat message holds 65,507 bytes.
 const MAX_BYTES: usize = 60_000;
-/// How many names and ports an entry of a larger endpoint has: at most 16 kB of each.
+/// How many names and ports each entry of a split endpoint holds: at most 16 kB of names, and 16 kB of ports.
 const NAMES_PER_ENTRY: usize = 64;
 const PORTS_PER_ENTRY: usize = 128;
 
-/// The key of an endpoint's entry number `number`.
+/// Returns the key of an endpoint's entry number `number`.
 fn key(mac: Mac, number: usize) -> String {
     if number == 0 { mac.to_string() } else { format!("{mac} continued {number}") }
 }
 
-/// The endpoint to which an entry belongs.
+/// Returns the MAC address of the endpoint to which the entry with this key belongs.
 pub(super) fn mac_of_key(key: &str) -> Option<Mac> {
     key.split(' ').next()?.parse().ok()
 }
 
-/// The entries of a host's endpoints in the gossip instance of their network.
+/// Returns the entries of a host's endpoints in the gossip instance of their network.
 pub(super) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
     for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
@@ -41,7 +41,7 @@ pub(super) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String
     entries
 }
 
-/// Records with the addresses of an endpoint, and a part of its names and ports each.
+/// Splits a large endpoint into records that each have all of its addresses, and some of its names and ports.
 fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
     let Endpoint { addresses, names, ports, drained } = &record.endpoint;
     let mut names = names.iter().cloned();
@@ -58,7 +58,7 @@ fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
     })
 }
 
-/// Joins the entries of an endpoint. `None` if the host does not have it.
+/// Reassembles an endpoint from its entries. Returns `None` if the host has no endpoint with this MAC address.
 pub(super) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
     let mut parts = (0..).map_while(|number| decode::<EndpointRecord>(state.get(&key(mac, number))?));
     let mut record = parts.next()?;

@@ -1,6 +1,8 @@
-//! The ingress addresses of this host: those that it gives to containers of other hosts whose ports it publishes.
+//! Computes this host's range of ingress addresses. The host gives one such address to each remote container whose
+//! ports it publishes.
 //!
-//! They must differ from those of the other hosts, like host subnets. So they have the number of this host's subnet.
+//! The ranges of two hosts must not overlap. So each range is derived from the number of the host's subnet, which is
+//! unique already.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,10 +11,11 @@ use model::{Family, ingress_addresses};
 
 use super::records::Claim;
 
-/// The most bits of an ingress address that are the number of a host. At least 8 are left for the containers.
+/// The maximum number of bits in an ingress address that identify the host. At least 8 bits remain for the containers.
 const MAX_HOST_BITS: u8 = 20;
 
-/// The IPv4 ingress addresses of a host in a network, if that has `ingress` and the host has a host subnet.
+/// Returns a host's range of IPv4 ingress addresses in a network, or `None` if the network lacks `ingress`, or the host
+/// has no host subnet.
 pub(super) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     if !claim.network.ingress {
         return None;
@@ -31,7 +34,7 @@ pub(super) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | number << (32 - length)), length).ok()
 }
 
-/// The last bits of a host subnet's prefix.
+/// Returns the last 32 bits of a host subnet's prefix as a number. For 10.94.7.0/24, its lowest byte is 7.
 fn number(subnet: IpNet) -> u32 {
     let address = match subnet.network() {
         IpAddr::V4(address) => address.to_bits().into(),

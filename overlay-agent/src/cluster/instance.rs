@@ -14,29 +14,32 @@ use tokio::time::Instant;
 use super::push::encode_changes;
 use crate::transport::Port;
 
-/// How often the instance of the hosts exchanges its state with three other hosts. That carries the heartbeats.
+/// How often the gossip instance for hosts exchanges its state with three other hosts. These exchanges carry the
+/// heartbeats.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the instance of a network does so. Changes are sent at once, so this only repairs lost messages.
+/// How often the gossip instance of a network exchanges its state. Changes are sent at once, so this only repairs lost
+/// messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long chitchat keeps deleted entries and dead nodes. Its messages list a dead node for half of this time.
 ///
 /// Each start of an agent adds a node, and all nodes must fit in one message, so this must not be long. The state of a
 /// host that returns later is copied completely.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// The key that is written after all others. A state without it, or with entries that are newer, is incomplete.
+/// The key that a host writes last. A copy of its state is incomplete if it lacks this key, or has newer entries.
 const END: &str = "end";
-/// The key of a host that has not written its entries yet, because it waits for those of the others.
+/// The key that marks a host which has not written its entries yet, because it is waiting for the other hosts' entries.
 const JOINING: &str = "joining";
 
-/// To how many hosts the whole state is sent at once. They relay it to the others, which takes about a second.
+/// The maximum number of hosts that get the whole state directly. They relay it to the remaining hosts in about a
+/// second.
 const MAX_EXCHANGES: usize = 100;
 
 /// What [`Instance::write`] has changed.
 pub(super) enum Written {
     Nothing,
-    /// The first entries of this process, or too many for one message.
+    /// The whole state must be exchanged: these are the first entries of this process, or too many for one message.
     First,
-    /// A message with the changes.
+    /// The changes fit into this message, which can be sent directly.
     Changes(Vec<u8>),
 }
 
@@ -67,13 +70,13 @@ impl Instance {
             gossip_interval: interval,
             listen_addr: address,
             seed_nodes: vec![],
-            // Decides only with whom chitchat exchanges its state. It must not mistake the pause after a burst of
-            // messages for a death: with these values, the limit is at least ten intervals.
+            // The failure detector only decides with whom chitchat exchanges its state. It must not mistake the pause
+            // after a burst of messages for a failed host: with these values, the timeout is at least ten intervals.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
-            // After each change, chitchat copies the states of all hosts that this selects, for subscribers. There are
-            // none.
+            // Select no host: after each change, chitchat would copy the states of the selected hosts for its watchers,
+            // and the agent has no watchers.
             extra_liveness_predicate: Some(Box::new(|_| false)),
         };
         let entries = vec![(JOINING.to_owned(), String::new())];
@@ -90,17 +93,17 @@ impl Instance {
         Ok(Self { chitchat, port, number, changed_hosts, started: Instant::now(), _listener: listener })
     }
 
-    /// A random number that tells this process from previous ones of this host.
+    /// Returns the random number that distinguishes this instance from earlier instances on this host.
     pub(super) fn generation(&self) -> u64 {
         self.chitchat.chitchat_id().generation_id
     }
 
-    /// Time since the start of the instance.
+    /// Returns the time since the start of the instance.
     pub(super) fn age(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// The hosts that have written entries since the last call.
+    /// Returns the hosts that have written entries since the last call.
     pub(super) fn take_changed_hosts(&self) -> BTreeSet<SocketAddr> {
         std::mem::take(&mut self.changed_hosts.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -109,7 +112,7 @@ impl Instance {
     pub(super) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
-            // The hosts must learn that this process exists. Gossip spreads it.
+            // A full exchange is needed, so that the hosts learn that this process exists.
             Written::First => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
             Written::Changes(message) => hosts.for_each(|host| self.port.send(host, self.number, message.clone())),
         }
@@ -117,18 +120,18 @@ impl Instance {
 
     /// Exchanges the state with another host now, instead of at the next interval.
     pub(super) fn gossip(&self, address: SocketAddr) {
-        // Fails only if the instance has ended, which `changed` of the cluster reports.
+        // Ignore the error: it only means that the instance has ended.
         let _ = self.chitchat.gossip(address);
     }
 
-    /// Whether chitchat exchanges its state with a host.
+    /// Whether chitchat's failure detector considers a host alive, and so gossips with it.
     pub(super) async fn is_live(&self, address: SocketAddr) -> bool {
         self.chitchat
             .with_chitchat(|chitchat| chitchat.live_nodes().any(|id| id.gossip_advertise_addr == address))
             .await
     }
 
-    /// Makes the other functions wait, as long as the result exists.
+    /// Locks chitchat's state, so that reads and writes of this instance wait until the guard is dropped.
     #[cfg(test)]
     pub(super) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<chitchat::Chitchat> {
         self.chitchat.chitchat().lock_owned().await
@@ -139,7 +142,7 @@ impl Instance {
         self.chitchat.with_chitchat(|chitchat| replace_entries(chitchat.self_node_state(), entries)).await
     }
 
-    /// Calls a function with the states of all nodes, also of this one.
+    /// Calls a function with the states of all nodes, including this host's node.
     pub(super) async fn read<T>(&self, mut read: impl FnMut(&BTreeMap<ChitchatId, NodeState>) -> T) -> T {
         self.chitchat.with_chitchat(|chitchat| read(chitchat.node_states())).await
     }
@@ -164,7 +167,7 @@ fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Wri
     }
 }
 
-/// Whether the state contains everything that the host had written at one time.
+/// Whether a copy of a host's state is a consistent snapshot, rather than a partly received update.
 pub(super) fn is_complete(state: &NodeState) -> bool {
     state.get_versioned(END).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
 }
@@ -174,7 +177,7 @@ pub(super) fn is_joining(state: &NodeState) -> bool {
     state.contains_key(JOINING)
 }
 
-/// The entries of a complete state.
+/// Returns the entries of a complete state.
 pub(super) fn entries(state: &NodeState) -> impl Iterator<Item = (&str, &str)> {
     state.key_values().filter(|(key, _)| *key != END)
 }

@@ -1,5 +1,5 @@
-//! The other hosts that have sent a heartbeat in the last 30 days. Gossip forgets a host soon, but its claims stay
-//! valid.
+//! Remembers the other hosts for 30 days after their last heartbeat. Gossip forgets an unreachable host quickly, but
+//! the host's claims must stay valid.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,17 +12,19 @@ use crate::upgrade;
 
 /// After how many seconds without a heartbeat a host is advertised as absent. chitchat itself lists it for a while.
 const ABSENT_AFTER: u64 = 5;
-/// How long a host that is down is listed, in seconds.
+/// How long a host that is down stays in the status, in seconds.
 pub(super) const LISTED: u64 = 24 * 3600;
 
-/// By how many seconds the entry of a removed host is dated ahead. It must be newer than the last heartbeat on all
-/// other hosts, whose clocks may differ.
+/// How many seconds into the future a removal is dated. The removal must be newer than the host's last heartbeat as
+/// recorded by every other host, and their clocks may differ.
 const REMOVAL_LEAD: u64 = 60;
 
-/// How many of the latest removals are advertised without need. Each host keeps all that it has heard of.
+/// How many of the latest removals are always advertised. Older removals are advertised only on demand, see
+/// [`KnownHosts::removals`].
 const ADVERTISED_REMOVALS: usize = 64;
 
-/// The hosts by address and id. A DHCP server may give the address of a host that is down to another one.
+/// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
+/// down to another host.
 #[derive(Debug, Default)]
 pub(super) struct KnownHosts(pub(super) BTreeMap<(SocketAddr, Option<HostId>), KnownHost>);
 
@@ -31,12 +33,12 @@ impl KnownHosts {
         self.0.insert((host.address, host.id), host);
     }
 
-    /// The hosts that belong to the cluster.
+    /// Returns the hosts that belong to the cluster.
     pub(super) fn iter(&self) -> impl Iterator<Item = &KnownHost> {
         self.0.values().filter(|host| !host.is_removed)
     }
 
-    /// The hosts that have left the cluster, or were removed.
+    /// Returns the hosts that have left the cluster, or were removed.
     pub(super) fn removed(&self) -> impl Iterator<Item = &KnownHost> {
         self.0.values().filter(|host| host.is_removed)
     }
@@ -49,7 +51,8 @@ impl KnownHosts {
         self.insert(KnownHost { is_removed: true, last_heartbeat, vteps, claims, ..host });
     }
 
-    /// The hosts for a file that is not written each second: of a live host, only the hour of its last heartbeat.
+    /// Returns the hosts for the state file. The last heartbeat of a live host is rounded down to the hour, so that the
+    /// file does not change every second.
     pub(super) fn to_saved(&self) -> Vec<KnownHost> {
         let mut hosts: Vec<KnownHost> = self.0.values().cloned().collect();
         for host in hosts.iter_mut().filter(|host| !host.is_removed && host.last_heartbeat + ABSENT_AFTER > unix_time())
@@ -89,13 +92,13 @@ impl KnownHosts {
         if record.has_left { self.remove(host) } else { self.insert(host) }
     }
 
-    /// Remembers a host that another one advertises as absent, unless a later heartbeat of it is known.
+    /// Remembers a host that another host advertises as absent, unless a later heartbeat of the absent host is known.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
         if self.0.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat) {
             return;
         }
         let is_outdated = self.0.values().any(|host| {
-            // The removal of an earlier installation says nothing about a later one.
+            // The removal of a host does not apply to a new installation with the same address but another id.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
             let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
@@ -109,8 +112,8 @@ impl KnownHosts {
         }
     }
 
-    /// The unreachable hosts about which hosts that join later must know: those with host subnets, and those that are
-    /// down since the last day.
+    /// Returns the unreachable hosts that new members must learn about: hosts with host subnets, and hosts that went
+    /// down within the last day.
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
@@ -120,8 +123,8 @@ impl KnownHosts {
         })
     }
 
-    /// The removals that other hosts may not know: the latest ones, and those of a host that one of the `alive` hosts
-    /// advertises, or is.
+    /// Returns the removals to advertise: the latest removals, and the removal of any host that is among the `alive`
+    /// hosts or that one of them still advertises as absent.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let advertised: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
@@ -147,8 +150,8 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Whether this is the entry of a removed host, and stays although the host seems to be alive: one that returns
-    /// must first learn of its removal, and give up the rank of its claims.
+    /// Whether this entry records the removal of `member`, and stays valid although the member is alive again. A
+    /// removed host is only accepted back after it has learned of its removal and redated its claims.
     pub(super) fn overrides(&self, member: &Member) -> bool {
         let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
@@ -157,8 +160,8 @@ impl KnownHost {
             && times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether the host with an address and a name replaces this entry, after an upgrade or a new installation. The
-    /// entry of a removal stays, because a host that was down may remember the removed one at an earlier address.
+    /// Whether a host with this address and name replaces this entry, after an upgrade or a new installation. A removal
+    /// is not replaced: a host that was down may still remember the removed host at an earlier address.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }

@@ -25,15 +25,16 @@ use crate::host::{HostId, OwnAddresses, tunnel_address};
 use crate::transport::{Datagrams, Port, Statistics};
 use crate::upgrade;
 
-/// How long the other hosts have to answer after the start of the agent, and a new seed, before they count as missing.
+/// How long hosts have to answer before they count as missing, after the agent has started or a seed was added.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many known hosts a host without contact tries each second.
+/// How many known hosts the agent contacts each second while it reaches no other host.
 const MAX_CONTACTS: usize = 8;
-/// How often, on average, any other host tries one. That joins the sides of a partition.
+/// The average seconds between attempts to contact an absent host while other hosts are reachable. These attempts
+/// reconnect the sides of a network partition.
 const REUNION_SECONDS: u32 = 10;
 
-/// This host and the others.
+/// The members of the cluster: this host, and what it knows about the other hosts.
 pub struct Members {
     pub(super) id: HostId,
     pub(super) addresses: OwnAddresses,
@@ -46,9 +47,10 @@ pub struct Members {
     pub(super) replicas: Replicas,
     pub(super) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// How the cluster defined the networks that were removed on this host. They may be created here in another way.
+    /// The networks that were removed on this host, each with the cluster's definition at that time. This host may
+    /// create them again with other settings.
     pub(super) removed_here: BTreeMap<String, Option<OverlayDefinition>>,
-    /// The addresses of seeds at which a host of the cluster has been.
+    /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
     /// The hosts that were alive at the last call of [`Members::update_alive`].
     alive: BTreeSet<SocketAddr>,
@@ -103,19 +105,20 @@ impl Members {
         has_changed
     }
 
-    /// Copies what the other hosts advertise. Returns whether it has changed.
+    /// Copies the other hosts' records from the gossip state. Returns whether any record has changed.
     pub(super) async fn read(&mut self) -> bool {
         let generation = self.gossip.generation();
         self.gossip.read(|states| self.replicas.copy_hosts(states, generation)).await
     }
 
-    /// Sends what this host advertises to the others.
+    /// Sends this host's records to the other hosts.
     pub(super) async fn write(&self) {
         let written = self.gossip.write(&self.this.encode()).await;
         self.gossip.push(&written, self.others().map(|host| host.address));
     }
 
-    /// Takes a higher epoch than that of this host's previous process. Returns whether it was not higher yet.
+    /// Raises this process's epoch above the epoch of the previous agent process on this host. Returns whether the
+    /// epoch has changed.
     pub(super) fn raise_epoch(&mut self) -> bool {
         let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
         let is_behind = previous >= self.this.record.epoch;
@@ -125,22 +128,23 @@ impl Members {
         is_behind
     }
 
-    /// Notes which hosts are alive. Returns those that were not before, or `None` if nothing has changed.
+    /// Updates the set of live hosts. Returns the hosts that have become alive, or `None` if the set is unchanged.
     pub(super) fn update_alive(&mut self) -> Option<Vec<SocketAddr>> {
         let alive = self.others().map(|host| host.address).filter(|address| self.replicas.is_alive(*address)).collect();
         let before = std::mem::replace(&mut self.alive, alive);
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Remembers the live hosts, and the absent ones that they advertise. The live host with the lowest id advertises
-    /// the absent hosts, because gossip forgets them. Returns whether this host has to advertise others than before.
+    /// Remembers the live hosts, and the absent hosts that they advertise. The live host with the lowest id advertises
+    /// the absent hosts, because gossip forgets them. Returns whether the absent hosts that this host must advertise
+    /// have changed.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // A previous installation on this host does not return.
+            // Ignore entries about this host, and about a previous installation on it, which will never return.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
@@ -153,7 +157,8 @@ impl Members {
         }
         known.remove_previous_addresses(*id, &alive);
 
-        // In a large cluster, two hosts may know each other only through others for minutes.
+        // Greet the hosts that have sent no datagram here yet, so that they prove their key. In a large cluster, two
+        // hosts may know each other only through relayed gossip for minutes.
         for host in alive.iter().filter(|host| !port.statistics().authenticated.contains(&host.address)) {
             port.greet(host.address);
         }
@@ -163,7 +168,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // That host must first learn of a host that was removed here.
+            // Advertise only the removals that no live host advertises yet, so that the host with the lowest id learns
+            // of them.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -185,16 +191,17 @@ impl Members {
         }
     }
 
-    /// The seeds that the next process on this host need not miss.
+    /// Returns the seeds that have belonged to the cluster. They are saved, so that the agent still knows them after a
+    /// restart.
     pub(crate) const fn proven_seeds(&self) -> &BTreeSet<SocketAddr> {
         &self.proven_seeds
     }
 
-    /// Takes over the catalogs of the live hosts. Each entry is advertised by the host with the lowest id that has it.
-    /// Returns whether this host has to advertise others than before.
+    /// Merges the catalogs of the live hosts. Each entry is advertised by the host with the lowest id that has it.
+    /// Returns whether the entries that this host must advertise have changed.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        // A removal on another host does not remove what this one has.
+        // A network that this host still has stays in the catalog, even if another host has removed it.
         for network in self.this.claims.values().map(|claim| &claim.network) {
             if self.this.has(network) && !self.removed_here.contains_key(&network.name) {
                 self.catalog.keep(network);
@@ -208,11 +215,11 @@ impl Members {
         has_changed
     }
 
-    /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether there were
-    /// any.
+    /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether anything
+    /// was forgotten.
     ///
-    /// Such a host may still answer pings there. It is replaced only when `is_complete` says that all its endpoints
-    /// have arrived, so that its containers stay connected.
+    /// A host may still answer pings at its previous address. That address is forgotten only when `is_complete` says
+    /// that all endpoints have arrived from the new address, so that its containers stay connected.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -234,7 +241,7 @@ impl Members {
             return;
         }
 
-        // The address of a host that is long gone may belong to a stranger.
+        // The address of a host that is long gone may belong to an unrelated machine by now.
         let is_wanted = |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < LISTED;
         let absent = self.known.iter().filter(|host| is_wanted(host) && !self.replicas.is_alive(host.address));
         let mut absent: Vec<SocketAddr> = absent.map(|host| host.address).collect();
@@ -242,7 +249,7 @@ impl Members {
         absent.into_iter().take(if is_alone { MAX_CONTACTS } else { 1 }).for_each(|host| self.gossip.gossip(host));
     }
 
-    /// The input of this host's claims.
+    /// Returns the data that decides which of this host's claims win.
     pub(super) fn competition(&self) -> Competition<'_> {
         Competition { own_id: self.id, own_address: self.this.address, rivals: &self.known, unix_time: unix_time() }
     }
@@ -252,22 +259,23 @@ impl Members {
         self.replicas.listening_time() < ANSWER_TIMEOUT
     }
 
-    /// All other hosts that are not forgotten.
+    /// Returns all other hosts with a replicated state, including unreachable hosts that are not yet known to be down.
     pub(crate) fn others(&self) -> impl Iterator<Item = &Member> + Clone {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
-    /// Like [`Members::others`], without this host at an address that it had a moment ago.
+    /// Like [`Members::others`], but without the stale entry that this host has just left at its previous address.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.is_lasting(host.address))
     }
 
-    /// Whether any host has received a heartbeat of a host lately. If not, its containers may still run.
+    /// Whether a heartbeat of `host` has arrived recently, directly or relayed. Even without heartbeats, its containers
+    /// may still run.
     pub(crate) fn is_alive(&self, host: &Member) -> bool {
         self.replicas.is_alive(host.address)
     }
 
-    /// Whether the heartbeats of the agent at an address are missing for so long that an administrator should know it.
+    /// Whether an agent's heartbeats have been missing for long enough to report its host as unreachable.
     pub(crate) fn is_unreachable(&self, agent: SocketAddr) -> bool {
         self.replicas.heartbeat_age(agent) >= REPORT_TIMEOUT
     }
@@ -277,12 +285,12 @@ impl Members {
         self.replicas.is_steady(agent)
     }
 
-    /// The time since any host has received a heartbeat of a host.
+    /// Returns the time since the last heartbeat of `host` arrived, directly or relayed.
     pub(crate) fn heartbeat_age(&self, host: &Member) -> Duration {
         self.replicas.heartbeat_age(host.address)
     }
 
-    /// The address of another host in the tunnels, if both have WireGuard.
+    /// Returns the WireGuard address of another host, if both hosts have WireGuard.
     pub(crate) fn tunnel_address_of(&self, host: &Member) -> Option<IpAddr> {
         if self.this.record.tunnel.is_none() || host.record.tunnel.is_none() {
             return None;
@@ -290,7 +298,7 @@ impl Members {
         Some(tunnel_address(host.record.id?).into())
     }
 
-    /// The hosts that are down since the last day, or still have host subnets.
+    /// Returns the hosts that are down, if they went down within the last day or still have host subnets.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
@@ -299,13 +307,14 @@ impl Members {
         })
     }
 
-    /// The hosts that the next process on this host must know.
+    /// Returns the known hosts in the form in which they are saved for a restart of the agent.
     pub(crate) fn hosts_to_save(&self) -> Vec<KnownHost> {
         self.known.to_saved()
     }
 
-    /// The tunnel address for a network that names none: that of the agent. `None` if other hosts use, or will use,
-    /// that of their default route, because hosts must reach each other by the same way.
+    /// Returns the agent's address as the tunnel address of a network whose configuration sets none. Returns `None` if
+    /// other hosts use, or will use, the source address of their default route, because all hosts must use the same
+    /// underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let differs = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
@@ -317,34 +326,34 @@ impl Members {
         if self.known.iter().any(differs) { None } else { Some(self.addresses.outside.ip()) }
     }
 
-    /// The host subnets of this host.
+    /// Returns the host subnets of this host.
     pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {
         self.this.subnets()
     }
 
-    /// Where the agent of this host receives datagrams.
+    /// Returns the UDP address of this host's agent.
     pub(crate) const fn own_address(&self) -> SocketAddr {
         self.addresses.outside
     }
 
-    /// The UDP port of the agent.
+    /// Returns the UDP port of the agent.
     pub(crate) const fn port(&self) -> &Port {
         &self.port
     }
 
-    /// Whether a host has sent a datagram to this one with a key that is still valid. Shortly after the start, it may
-    /// have sent it to the previous process.
+    /// Whether a host may have a valid key, because it has sent an authenticated datagram here. Shortly after the
+    /// start, all hosts count as having a key: their datagrams may have gone to the previous agent process.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)
     }
 
-    /// The addresses of the seeds, in the order of the configuration.
+    /// Returns the addresses of the seeds, in the order of the configuration.
     pub(crate) fn seed_addresses(&self) -> Vec<SocketAddr> {
         self.seeds.addresses()
     }
 
-    /// What has been sent, received and refused until now.
+    /// Returns the counters of sent, received and refused datagrams.
     pub(crate) fn statistics(&self) -> Statistics {
         self.port.statistics().clone()
     }

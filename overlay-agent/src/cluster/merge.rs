@@ -13,7 +13,7 @@ use crate::problem::{Problem, network_problem};
 
 /// What all hosts together advertise about a network.
 pub(super) struct Merged {
-    /// What the other hosts have.
+    /// The tunnel addresses and endpoints of the other hosts.
     pub(super) remote: RemoteNetwork,
     /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
     pub(super) addresses: Option<HashSet<IpAddr>>,
@@ -21,7 +21,7 @@ pub(super) struct Merged {
     pub(super) problems: Vec<Problem>,
 }
 
-/// Combines the endpoints of all hosts in a network. `local` is its record on `this` host.
+/// Combines the endpoints of all hosts in a network. `local` is the network's record on `this` host.
 pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems: Vec<Problem> = other_hosts.iter().filter_map(|host| find_other_vni(vni, name, host)).collect();
@@ -54,8 +54,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// Selects the other hosts with which this host exchanges endpoints: those with the definition that most hosts have.
-/// There are none if this host has another definition.
+/// Selects the other hosts with which this host exchanges endpoints: the hosts with the definition that most hosts
+/// have. Selects no host if this host has another definition.
 fn select_members<'a>(
     vni: Vni,
     local: &NetworkRecord,
@@ -96,7 +96,7 @@ impl Advertised<'_> {
         std::ptr::eq(self.record, endpoint.record)
     }
 
-    /// Stores the endpoint as the owner of an address, unless a newer one has it.
+    /// Stores the endpoint as the owner of an address, unless a newer endpoint has that address.
     fn compete<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
@@ -124,7 +124,7 @@ impl<'a> Owners<'a> {
         }
     }
 
-    /// The problem that an endpoint has an address that a newer endpoint has, too.
+    /// Returns the problem that the endpoint `loser` has the same MAC or IP address as a newer endpoint.
     fn duplicate_address(&self, vni: Vni, network: &str, this: &Member, loser: &Advertised<'a>) -> Problem {
         let endpoint = &loser.record.endpoint;
         let lost_ip = endpoint.addresses.iter().find(|address| !self.addresses[address].is(loser));
@@ -159,15 +159,15 @@ impl<'a> Owners<'a> {
     }
 }
 
-/// How messages call a host.
+/// Returns a host's name for messages, or `this host`.
 fn place<'a>(host: &'a Member, this: &Member) -> &'a str {
     if host.address == this.address { "this host" } else { &host.record.name }
 }
 
 /// Gives the endpoints of this host their [`EndpointRecord::sequence`].
 ///
-/// A new endpoint gets a higher number than all `remote` endpoints with one of its addresses. One of the `previous`
-/// endpoints of this host, even from before a restart of the agent, keeps its number.
+/// A new endpoint gets a higher number than all `remote` endpoints with one of its addresses. An endpoint that is in
+/// `previous` keeps its number, even across a restart of the agent.
 pub(super) fn number_endpoints(local: &LocalNetwork, previous: &[&Endpoints], remote: &[&Endpoints]) -> Endpoints {
     let mut numbered = Endpoints::new();
     for (mac, endpoint) in &local.endpoints {

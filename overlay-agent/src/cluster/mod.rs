@@ -60,15 +60,15 @@ use view::View;
 /// What an agent remembers when it is restarted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PersistentState {
-    /// This host.
+    /// The id of this host.
     pub id: HostId,
-    /// What this host has claimed.
+    /// This host's claims on host subnets.
     pub claims: BTreeMap<Vni, OwnClaim>,
     /// The other hosts.
     pub hosts: Vec<KnownHost>,
     /// The networks of the cluster.
     pub catalog: Catalog,
-    /// The addresses of seeds at which a host of the cluster has been.
+    /// The addresses of the seeds that are known to have belonged to the cluster.
     pub proven_seeds: BTreeSet<SocketAddr>,
 }
 
@@ -79,22 +79,23 @@ pub struct Cluster {
     claims: Claims,
     view: View,
     schedule: Schedule,
-    /// The time with which other hosts have last advertised this one as removed.
+    /// The time of the latest removal of this host that other hosts have advertised, so that each removal is handled
+    /// once.
     own_removal: Option<u64>,
 }
 
 impl Cluster {
-    /// Opens the UDP port and contacts the seeds. `state` is that of the previous process on this host.
+    /// Opens the UDP port and contacts the seeds. `state` is what the previous agent process has saved.
     ///
     /// # Errors
-    /// When the port is in use.
+    /// If the port is in use.
     pub async fn start(config: &Config, addresses: OwnAddresses, state: PersistentState) -> anyhow::Result<Self> {
         let sockets = Sockets::open(addresses.outside, addresses.tunnel).await?;
         info!("{} has the address {}", config.name, addresses.advertised());
         Self::start_on(sockets, addresses, config, state).await
     }
 
-    /// Like [`Cluster::start`], with an open port.
+    /// Like [`Cluster::start`], but with sockets that are open already.
     pub(crate) async fn start_on(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
@@ -116,7 +117,7 @@ impl Cluster {
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })
     }
 
-    /// Waits until hosts, endpoints or problems have changed, and returns what has. Can be cancelled.
+    /// Waits until hosts, endpoints or problems have changed, and returns the changes. Cancel safe.
     pub async fn changed(&mut self) -> Changes {
         loop {
             self.schedule.wait().await;
@@ -127,16 +128,16 @@ impl Cluster {
         }
     }
 
-    /// What has changed since the last call.
+    /// Returns the changes since the last call, and resets them.
     pub fn take_changes(&mut self) -> Changes {
         std::mem::replace(&mut self.view.changes, Changes::Endpoints(EndpointChanges::new()))
     }
 
-    /// Reads and writes the gossip state. If it is cancelled, the next call completes it.
+    /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
         // If this call is cancelled, `checked` stays `None`, and the next call reads all hosts at once.
         let checked = self.schedule.checked.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
-        // Most changes are endpoints, which need no look at all hosts.
+        // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
         let reads_all = self.subscriptions.is_joining()
             || checked.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
@@ -187,7 +188,8 @@ impl Cluster {
         self.schedule.checked = Some(checked);
     }
 
-    /// Remembers the live hosts, and ends what is too old: previous addresses of hosts, visits, and claims.
+    /// Remembers the live hosts, and deletes what has expired: previous addresses of hosts, subscriptions to networks
+    /// that got no container, and claims.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
@@ -234,7 +236,7 @@ impl Cluster {
     /// Advertises the networks and endpoints of this host.
     ///
     /// # Errors
-    /// When the UDP port is closed.
+    /// If the UDP port is closed.
     pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
         let has_same_networks = self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys());
         if self.subscriptions.publish(networks, &mut self.members).await? {
@@ -275,7 +277,8 @@ impl Cluster {
         admission
     }
 
-    /// Asks for the endpoints of a network if this host has no container in it yet. Returns whether they have arrived.
+    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether the endpoints have
+    /// arrived.
     async fn visit(&mut self, check: &Check) -> bool {
         let Check { vni, definition, local, .. } = check;
         if !self.subscriptions.networks.contains_key(vni) {
@@ -291,13 +294,13 @@ impl Cluster {
     /// Begins to claim the host subnets of a network, so that its first container need not wait for them.
     pub fn claim_in_advance(&mut self, check: &Check) {
         let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
-        // If none is free, the first container gets the error.
+        // Ignore the error that no host subnet is free: the first ADD reports it.
         if self.claims.claim(check, &usage, &self.members.competition()) == Ok(true) {
             self.schedule.request_write();
         }
     }
 
-    /// Whether this host has advertised its networks, and so knows the other hosts.
+    /// Whether this host's networks have been read from the kernel and passed to [`Cluster::publish`].
     pub(crate) const fn is_published(&self) -> bool {
         self.subscriptions.is_published
     }
@@ -315,14 +318,14 @@ impl Cluster {
         is_needed
     }
 
-    /// Releases what this host has claimed in a network, because it was removed.
+    /// Releases this host's claim in a network that was removed here.
     pub fn release(&mut self, vni: Vni) {
         if self.claims.release(vni) {
             self.schedule.request_write();
         }
     }
 
-    /// Removes a host that is down, with its endpoints. With its next heartbeat, all of them return.
+    /// Forgets a host that is down, and its endpoints. The host's next heartbeat restores both.
     pub fn forget(&mut self, address: SocketAddr) {
         self.members.replicas.forget(address);
         self.view.is_outdated = true;
@@ -337,7 +340,7 @@ impl Cluster {
         }
     }
 
-    /// Advertises how the other hosts reach this one through WireGuard.
+    /// Advertises how the other hosts reach this host through WireGuard.
     pub(crate) fn set_tunnel(&mut self, tunnel: Tunnel) {
         if self.members.this.record.tunnel.as_ref() != Some(&tunnel) {
             self.members.this.record.tunnel = Some(tunnel);
@@ -345,53 +348,53 @@ impl Cluster {
         }
     }
 
-    /// The hosts.
+    /// Returns the members of the cluster.
     pub const fn members(&self) -> &Members {
         &self.members
     }
 
-    /// The endpoints of the other hosts, also of unreachable ones, as the kernel needs them.
+    /// Returns the endpoints of the other hosts, including unreachable hosts, as the kernel needs them.
     ///
-    /// If an endpoint of this host has the same address as a newer one on another host, the newer one is listed here,
-    /// and [`Cluster::problems`] names both.
+    /// If an endpoint of this host has the same address as a newer endpoint on another host, the newer endpoint is
+    /// listed here, and [`Cluster::problems`] names both.
     pub const fn remote(&self) -> &RemoteNetworks {
         &self.view.remote
     }
 
-    /// What this host has claimed.
+    /// Returns this host's claims on host subnets, by network.
     pub const fn claims(&self) -> &BTreeMap<Vni, OwnClaim> {
         &self.claims.networks
     }
 
-    /// The host subnets that this host uses in a network.
+    /// Returns the host subnets that this host uses in a network.
     pub fn host_subnets(&self, vni: Vni) -> Option<HostSubnets> {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
     }
 
-    /// This host's networks with `ingress`.
+    /// Returns this host's networks with `ingress`.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
         claims.map(|(vni, claim)| (vni, ingress::ingress_subnet(claim))).collect()
     }
 
-    /// The other hosts with WireGuard, also unreachable ones.
+    /// Returns the other hosts with WireGuard, including unreachable hosts.
     pub(crate) fn tunnel_hosts(&self) -> Vec<TunnelHost> {
         self.members.tunnel_hosts(|vni| self.subscriptions.networks.contains_key(&vni))
     }
 
-    /// Whether this host is behind NAT, and must start again with its address in the tunnels. Until then, it advertises
-    /// nothing.
+    /// Whether this host is behind NAT, so that the main loop must restart with the host's WireGuard address. Until
+    /// then, the host advertises nothing.
     ///
-    /// Without an encrypted network, it keeps its address: the port of WireGuard may be closed, and hosts in a cloud
-    /// reach each other directly although they reach the public addresses of their seeds through NAT.
+    /// Without an encrypted network, the host keeps its address, for two reasons. WireGuard's port may be closed. And
+    /// hosts in a cloud reach each other directly, even if they reach the public addresses of their seeds through NAT.
     pub fn needs_tunnel_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// The tunnel addresses of the hosts whose endpoints are all in [`Cluster::remote`]. None until this host has
-    /// published its networks.
+    /// Returns the tunnel addresses of the hosts whose endpoints are all in [`Cluster::remote`]. The set is empty until
+    /// this host has published its networks.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let is_merged = self.subscriptions.is_published && self.has_merged_all_networks() && !self.view.is_outdated;
         if !is_merged {
@@ -399,24 +402,27 @@ impl Cluster {
         }
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        // A host that has left its last network lists no tunnel address. As a rule, it was that of its agent.
+        // A host that has left its last network lists no tunnel address. Add its agent's address, which usually was the
+        // tunnel address.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()
     }
 
-    /// Whether the containers of all hosts are known, as far as they have answered after the start of this agent.
+    /// Whether the containers of all hosts are known, or the time for the hosts to answer after the agent's start has
+    /// run out.
     pub(crate) fn knows_all_hosts(&self) -> bool {
         let has_joined = self.members.replicas.has_all_states && !self.subscriptions.is_joining();
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
     }
 
-    /// Whether [`Cluster::remote`] has each network of this host. It gets one when this host first advertises it.
+    /// Whether [`Cluster::remote`] has each network of this host. A network is added when this host first advertises
+    /// it.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }
 
-    /// What an administrator should correct.
+    /// Collects the problems with the cluster's hosts, seeds and networks.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
         problems.extend(problems::host_problems(&self.members));

@@ -9,7 +9,7 @@ use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
 
-/// The problems with other hosts and with the seeds.
+/// Returns the problems with other hosts and with the seeds.
 pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     let statistics = members.statistics();
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
@@ -88,7 +88,7 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        // A seed that was never in the cluster may be in another part of it, behind a firewall.
+        // Always report a seed that was never in the cluster: a firewall may be splitting the cluster in two.
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);
@@ -106,7 +106,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
     problems
 }
 
-/// The networks of this host whose subnets contain the address of a host, or have another name on other hosts.
+/// Returns a problem for each local network whose subnet contains a host's underlay address, or belongs to a network
+/// with another name on another host.
 pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (&vni, NetworkRecord { definition, .. }) in &members.this.networks {
@@ -115,7 +116,8 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
             continue;
         }
 
-        // Two networks may have one subnet on purpose. Then some host has both, or each has several hosts.
+        // Look for the same network under another name. If two networks share a subnet on purpose, this host has both,
+        // or the network has further hosts (see above).
         let mut theirs = members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
         let twin = theirs.find(|(_, (other_vni, other))| {
             !members.this.networks.contains_key(other_vni)
@@ -134,7 +136,8 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
     problems
 }
 
-/// The problem that a subnet of a network contains the address of another host, which its route would cut off.
+/// Returns a problem if a network's subnet contains another host's underlay address. The route to the subnet would make
+/// that host unreachable.
 pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &Members) -> Option<Problem> {
     members.others().find_map(|host| {
         let mut addresses = host.networks.values().map(|network| network.vtep).chain([host.address.ip()]);
@@ -147,7 +150,7 @@ pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &M
     })
 }
 
-/// The name and the address of a host, or only the address if it is no member.
+/// Returns the name and the address of a host, or only the address if it is no member.
 fn describe(members: &Members, ip: IpAddr) -> String {
     match members.others().find(|host| host.address.ip() == ip) {
         Some(host) => format!("{} ({ip})", host.record.name),

@@ -1,27 +1,29 @@
-//! Sends changes of this host directly to all others.
+//! Sends changes of this host directly to all other hosts.
 //!
 //! An exchange of chitchat contains a list of all hosts, three times. For one new container on 300 hosts, that is 850
 //! kB. But chitchat also accepts changes alone: the last message of an exchange (ACK) has no list. So the changes are
-//! sent as such a message. If a host has missed an earlier one, it ignores it, and asks at its next interval.
+//! sent as such a message. If a host has missed an earlier change, it ignores the message, and catches up at its next
+//! interval.
 
 use chitchat::{NodeState, Serializable};
 
 /// The first bytes of an ACK: chitchat's magic number 45139, its protocol version, and the type of the message.
 const ACK: [u8; 4] = [0x53, 0xb0, 0, 2];
-/// The tags of the parts of a delta: which host it is about, and one entry.
+/// The tags in a chitchat delta: `NODE` precedes the host's id, and `ENTRY` each key-value pair.
 const NODE: u8 = 0;
 const ENTRY: u8 = 1;
-/// The tags of blocks: the last one, which is empty, and one that is not compressed. The transport compresses all
-/// messages.
+/// The tags of chitchat's blocks: `END` closes the list. Blocks are sent `UNCOMPRESSED`, because the transport
+/// compresses whole messages.
 const END: u8 = 0;
 const UNCOMPRESSED: u8 = 2;
 /// The tags of an entry: set and deleted.
 const SET: u8 = 0;
 const DELETED: u8 = 1;
-/// The largest delta. The length of a block has two bytes.
+/// The maximum size of a delta. It must fit into one block, whose length field has 16 bits.
 const MAX_DELTA_BYTES: usize = 60_000;
 
-/// Encodes what has changed in the state of this host after a version. `None` if that is too much for one message.
+/// Encodes this host's changes since the version `after` as a chitchat ACK. Returns `None` if they do not fit into one
+/// message.
 pub(super) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
     let mut delta = vec![NODE];
     state.chitchat_id().serialize(&mut delta);

@@ -21,39 +21,40 @@ pub(super) const CLAIM_LIFETIME: u64 = 30 * 24 * 3600;
 
 /// The key of a [`HostRecord`].
 pub(super) const HOST: &str = "host";
-/// The key of a [`Claim`], before the VNI.
+/// The prefix of the gossip key of a [`Claim`]. The VNI follows.
 const CLAIM: &str = "claim ";
-/// The key of an entry of the [`Catalog`], before the network's name.
+/// The prefix of the gossip key of a [`Catalog`] entry. The network's name follows.
 const NETWORK: &str = "network ";
-/// The key of an absent host, before its address and its id.
+/// The prefix of the gossip key of an absent host. Its address and its id follow.
 const ABSENT: &str = "absent ";
 
-/// A host.
+/// The record that each host advertises about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostRecord {
     /// The host's name.
     pub(crate) name: String,
-    /// The number of the agent's process. Each new process takes a higher number than the previous ones of its host, so
-    /// the newest is known without a clock.
+    /// The number of the agent's process. Each new process takes a higher number than the previous processes on its
+    /// host, so the newest process is known without a clock.
     pub(super) epoch: u64,
-    /// The host, also after a change of its address. 1d1cf5d does not send it, nor the following fields.
+    /// The host's id, which stays the same when its address changes.
+    // COMPAT(0.1.0-beta): that version omits this field and the following fields.
     #[serde(default)]
     pub(super) id: Option<HostId>,
     /// The version of the agent.
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// How it is reached through WireGuard. `None`: not at all.
+    /// The host's WireGuard key and endpoint. `None` if the host has no WireGuard.
     #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
-    /// Whether it has left the cluster, and its agent is about to end.
+    /// Whether the host has left the cluster, and its agent is about to end.
     #[serde(default, rename = "left", skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_left: bool,
 }
 
-/// What a host has claimed in a network.
+/// A host's claim on host subnets in one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
-    /// How the network is defined, for hosts on which it is created later.
+    /// The network's definition, so that other hosts can create the same network later.
     pub(super) network: OverlayDefinition,
     /// The host subnets, and since when the host uses each (Unix time). `None`: not yet, because the claim is new.
     #[serde(rename = "parts")]
@@ -61,7 +62,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// The host subnets that are in use, the oldest first.
+    /// Returns the host subnets that are in use, the oldest first.
     pub(super) fn subnets_in_use(&self) -> Vec<IpNet> {
         let mut subnets: Vec<IpNet> =
             self.subnets.iter().filter_map(|(subnet, since)| since.map(|_| *subnet)).collect();
@@ -75,27 +76,27 @@ impl Claim {
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
     pub(crate) name: String,
-    /// Where its agent receives datagrams.
+    /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// When any host has last received its heartbeat (Unix time).
+    /// When the host's last heartbeat arrived at any host (Unix time).
     #[serde(rename = "heard")]
     pub(crate) last_heartbeat: u64,
-    /// Its tunnel address in each network.
+    /// The host's tunnel address in each network.
     #[serde(rename = "tunnels")]
     pub(crate) vteps: BTreeMap<Vni, IpAddr>,
     /// See [`Member::idle_networks`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) idle: BTreeSet<Vni>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Whether it has left the cluster, or was removed. The entry has no claims then, and replaces older ones.
+    /// Whether the host has left the cluster, or was removed. The entry has no claims then, and replaces older entries.
     #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_removed: bool,
 }
 
 impl KnownHost {
-    /// Its host subnets in all networks.
+    /// Returns the host subnets that the host uses, in all networks.
     pub(crate) fn subnets(&self) -> BTreeSet<IpNet> {
         self.claims.values().flat_map(Claim::subnets_in_use).collect()
     }
@@ -121,8 +122,8 @@ pub(crate) struct NetworkRecord {
 /// An endpoint of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointRecord {
-    /// If two hosts have an endpoint with the same MAC or IP address, the one with the higher number is newer. It
-    /// corresponds to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
+    /// A sequence number. If two hosts have an endpoint with the same MAC or IP address, the endpoint with the higher
+    /// number is newer. It corresponds to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
     #[serde(rename = "claim")]
     pub(super) sequence: u64,
     /// Addresses and names.
@@ -133,7 +134,7 @@ pub(super) struct EndpointRecord {
 /// The endpoints of one host in one network.
 pub(super) type Endpoints = BTreeMap<Mac, EndpointRecord>;
 
-/// Endpoints that have changed, with their previous records. `None`: it is new.
+/// Endpoints that have changed, with their previous records. `None`: the endpoint is new.
 pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointRecord>>;
 
 /// Compares two states of the endpoints of a host in a network.
@@ -143,23 +144,24 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
     changed.map(|(mac, record)| (*mac, Some(record.clone()))).chain(added.map(|mac| (*mac, None))).collect()
 }
 
-/// The last complete state of a host.
+/// A host of the cluster, with the last complete state that it has advertised.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// Where its agent receives datagrams.
+    /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
     pub(crate) record: HostRecord,
     pub(crate) networks: BTreeMap<Vni, NetworkRecord>,
-    /// Only of networks in which this host takes part, too.
+    /// The host's endpoints, only in the networks that the local host has, too.
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Unreachable hosts, for hosts that have never had a heartbeat of them. Only one host sends them.
+    /// The unreachable hosts that this member advertises, so that new members learn of their claims. Usually only the
+    /// member with the lowest id advertises any.
     pub(super) absent: Vec<KnownHost>,
     pub(super) catalog: Catalog,
 }
 
 impl Member {
-    /// A host without networks.
+    /// Creates a host without networks.
     pub(super) fn new(address: SocketAddr, record: HostRecord) -> Self {
         let networks = BTreeMap::new();
         let endpoints = BTreeMap::new();
@@ -167,7 +169,7 @@ impl Member {
         Self { address, record, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
     }
 
-    /// The entries of the host in the gossip instance of the hosts.
+    /// Returns the entries of the host in the gossip instance of the hosts.
     pub(super) fn encode(&self) -> BTreeMap<String, String> {
         let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id.unwrap_or_default()), host));
         let records = encode("", [(HOST, &self.record)]).chain(encode("", &self.networks));
@@ -175,7 +177,7 @@ impl Member {
         records.chain(encode(ABSENT, absent)).collect()
     }
 
-    /// Adds what an entry of [`Member::encode`] says. Unknown and invalid entries are ignored.
+    /// Decodes one entry of [`Member::encode`] into this member. Unknown and invalid entries are ignored.
     pub(super) fn decode_entry(&mut self, key: &str, value: &str) {
         if let Ok(vni) = key.parse::<Vni>() {
             self.networks.extend(decode(value).map(|network| (vni, network)));
@@ -188,33 +190,34 @@ impl Member {
         }
     }
 
-    /// Its tunnel address in each network.
+    /// Returns the host's tunnel address in each network.
     pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
         self.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect()
     }
 
-    /// Its host subnets in all networks.
+    /// Returns the host subnets that the host uses, in all networks.
     pub(crate) fn subnets(&self) -> BTreeSet<IpNet> {
         self.claims.values().flat_map(Claim::subnets_in_use).collect()
     }
 
-    /// Its endpoints in a network.
+    /// Returns the host's endpoints in a network.
     pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &Endpoint)> {
         self.endpoints.get(&vni).into_iter().flatten().map(|(mac, record)| (mac, &record.endpoint))
     }
 
-    /// The networks in which it is known to have no container.
+    /// Returns the networks in which the host is known to have no container.
     pub(crate) fn idle_networks(&self) -> BTreeSet<Vni> {
         let is_idle = |vni: &Vni| self.endpoints_in(*vni).all(|(_, endpoint)| endpoint.is_gateway());
         self.endpoints.keys().copied().filter(is_idle).collect()
     }
 
-    /// Whether it has the links of a network.
+    /// Whether the network's bridge and VXLAN device exist on the host.
     pub(super) fn uses(&self, network: &OverlayDefinition) -> bool {
         self.networks.contains_key(&network.vni)
     }
 
-    /// Whether it certainly has a network still. Its agent is not told when an engine or an administrator deletes one.
+    /// Whether the host certainly still has a network: its links exist, or `cnm` has created it. The agent is not
+    /// notified when Docker, podman or an administrator deletes a network.
     pub(super) fn has(&self, network: &OverlayDefinition) -> bool {
         self.uses(network) || matches!(network.creator, Some(Creator::Cnm(_)))
     }

@@ -1,7 +1,7 @@
 //! Takes a host out of the cluster, so that its host subnets are free at once.
 //!
-//! A removed host stays among the known ones, without claims and with a later time than its last heartbeat. So it
-//! replaces what other hosts remember of it, also in agents that know nothing of removals.
+//! A removed host keeps its entry among the known hosts, but without claims, and dated after its last heartbeat. So the
+//! entry replaces what other agents remember about the host, even agents of versions that know nothing of removals.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Cluster {
             let member = members.replicas.get(host.address).filter(|member| member.record.id == host.id);
             member.is_some_and(|member| members.is_alive(member))
         };
-        // A new host may have the name or the address of the one that it replaces.
+        // Several hosts can match, because a new host may have the name or the address of the host that it replaces.
         let (running, down): (Vec<&KnownHost>, Vec<_>) = members.known.iter().filter(is_named).partition(is_running);
         let down: Vec<KnownHost> = down.into_iter().cloned().collect();
 
@@ -56,7 +56,7 @@ impl Cluster {
         Ok((name, subnets))
     }
 
-    /// Releases all host subnets of this host, and advertises that it leaves. Returns them.
+    /// Releases all host subnets of this host, and advertises that it leaves. Returns the released subnets.
     pub(crate) fn leave(&mut self) -> BTreeSet<IpNet> {
         self.members.this.record.has_left = true;
         self.claims.networks.clear();
@@ -64,13 +64,15 @@ impl Cluster {
         self.members.own_subnets()
     }
 
-    /// Gives up the rank of this host's claims if it was removed while it was down.
+    /// If this host was removed from the cluster while it was down, redates its claims, so that they lose against hosts
+    /// that have taken its subnets meanwhile.
     pub(super) fn accept_own_removal(&mut self) {
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // The claims of others are dated between the removal and now.
+        // Other hosts may have claimed the subnets at any time between the removal and now, so use the later of the
+        // two.
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {

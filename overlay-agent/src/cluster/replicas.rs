@@ -1,4 +1,4 @@
-//! Copies of what the other hosts have written, and the heartbeats of each.
+//! Local copies of the other hosts' gossip states, and the times of their heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ struct Replica {
     endpoints: BTreeMap<Vni, Source>,
 }
 
-/// A state of a chitchat node.
+/// Identifies the state of a chitchat node from which a copy was made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Source {
     generation: u64,
@@ -69,7 +69,7 @@ impl Clock {
 struct Contact {
     last_heartbeat: Duration,
     first_heartbeat: Option<Duration>,
-    /// The first heartbeat since the host was last not alive.
+    /// When the current unbroken series of heartbeats began.
     alive_since: Option<Duration>,
     /// The highest heartbeat of each process of the host's agent, by its generation.
     heartbeats: HashMap<u64, Heartbeat>,
@@ -98,12 +98,12 @@ impl Replicas {
         Self { hosts: BTreeMap::new(), contacts: HashMap::new(), has_all_states: false, clock }
     }
 
-    /// All hosts that are not forgotten. One may be a previous process of this host.
+    /// Returns all hosts that are not forgotten. The list may include a previous process of this host.
     pub(super) fn hosts(&self) -> impl Iterator<Item = &Member> + Clone {
         self.hosts.values().map(|replica| &replica.host)
     }
 
-    /// The live hosts, except `this` one at its current or its previous address.
+    /// Returns the live hosts, except `this` host at its current or its previous address.
     pub(super) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
@@ -115,7 +115,7 @@ impl Replicas {
         self.hosts.get(&address).map(|replica| &replica.host)
     }
 
-    /// The time since any host has received a heartbeat of this one.
+    /// Returns the time since the last heartbeat of the host at `address` arrived, directly or relayed.
     pub(super) fn heartbeat_age(&self, address: SocketAddr) -> Duration {
         self.contacts.get(&address).map_or(Duration::MAX, |contact| self.clock.now - contact.last_heartbeat)
     }
@@ -124,20 +124,20 @@ impl Replicas {
         self.heartbeat_age(address) < HEARTBEAT_TIMEOUT
     }
 
-    /// Whether a host is alive, and has sent heartbeats for [`STEADY_AFTER`] since it last was not.
+    /// Whether a host is alive, and has sent heartbeats for [`STEADY_AFTER`] without a break.
     pub(super) fn is_steady(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
             && contact.alive_since.is_some_and(|since| contact.last_heartbeat >= since + STEADY_AFTER)
     }
 
-    /// How long this process has looked for heartbeats, without the times in which it was stopped.
+    /// Returns how long this process has looked for heartbeats, without the times in which it was stopped.
     pub(super) const fn listening_time(&self) -> Duration {
         self.clock.now
     }
 
-    /// Whether a host is certainly more than an echo of a process that has ended. One with the id of this host is then
-    /// a copy of it, and not this host at its previous address.
+    /// Whether heartbeats from `address` have kept arriving for longer than other hosts relay the heartbeats of an
+    /// ended process. If such a host has this host's id, it is a clone, and not this host at its previous address.
     pub(super) fn is_lasting(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
@@ -186,7 +186,7 @@ impl Replicas {
         changed
     }
 
-    /// Stores the heartbeat of a process. Returns when it last increased.
+    /// Stores the heartbeat counter of an agent process. Returns when the counter last increased.
     fn store_heartbeat(&mut self, id: &ChitchatId, heartbeat: u64) -> Duration {
         let now = self.clock.now;
         let contact = self.contacts.entry(id.gossip_advertise_addr).or_default();
@@ -226,7 +226,7 @@ impl Replicas {
         true
     }
 
-    /// Copies the endpoints of a network from chitchat: those of `only`, or of all hosts.
+    /// Copies the endpoints of a network from chitchat, for the hosts in `only`, or for all hosts if that is `None`.
     pub(super) fn copy_endpoints(
         &mut self,
         vni: Vni,
@@ -271,10 +271,11 @@ impl Replicas {
     }
 }
 
-/// Brings the endpoints of a host from a previous state to the current one, and returns the changed ones.
+/// Updates the copy of a host's endpoints to its current `state`, and returns the endpoints that have changed.
 fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Option<Source>) -> ChangedEndpoints {
     let generation = state.chitchat_id().generation_id;
-    // Decode only what is new, if no entry that was deleted since then has been removed completely.
+    // Decode only the new entries, unless the agent was restarted, or chitchat has garbage-collected deletions since
+    // the previous copy.
     let usable = previous.filter(|source| source.generation == generation && state.last_gc_version() <= source.version);
     let Some(Source { version, .. }) = usable else {
         let macs: BTreeSet<Mac> = entries(state).filter_map(|(key, _)| mac_of_key(key)).collect();

@@ -1,4 +1,4 @@
-//! When the cluster reads and writes its gossip state.
+//! Decides when the cluster reads and writes its gossip state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,23 +10,25 @@ use crate::clock::ticks;
 
 /// How often the heartbeats of all hosts are checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the live hosts are remembered.
+/// How often the list of known hosts is updated from the live hosts.
 pub(super) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two messages with changes of this host.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// The shortest time before a message with a new address. Packets from it get no answer until the other hosts know it.
+/// The minimum pause before a message with a new container address. It is short, because the container's packets get no
+/// answer until the other hosts know the address.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
-/// How long other changes of a container wait for the next plugins, so that names and ports are one change.
+/// How long a container's change waits for the next plugins in the CNI chain, so that its names and ports are sent in
+/// one message.
 pub(super) const CHAIN_TIME: Duration = Duration::from_millis(20);
 
-/// What is due, and when.
+/// The timers for reading and writing the gossip state.
 pub(super) struct Schedule {
-    /// Ends [`Schedule::wait`].
+    /// Notified to make [`Schedule::wait`] return early.
     pub(super) wake: Arc<Notify>,
     ticks: Interval,
     /// When the states of all hosts were last read. `None`: they must be read now.
     pub(super) checked: Option<Instant>,
-    /// When the live hosts were last remembered. `None`: they must be remembered now.
+    /// When the list of known hosts was last updated. `None`: it must be updated now.
     pub(super) remembered: Option<Instant>,
     /// When hosts that are not alive were last contacted.
     pub(super) contacted: Instant,
@@ -35,7 +37,7 @@ pub(super) struct Schedule {
     /// The earliest time of the next write.
     next_write: Instant,
     last_write: Instant,
-    /// Whether the next write has a new address.
+    /// Whether the next write advertises a new container address.
     is_urgent: bool,
 }
 
@@ -72,14 +74,14 @@ impl Schedule {
         self.wake.notify_one();
     }
 
-    /// Delays the write for a changed container by [`CHAIN_TIME`], unless one is requested already.
+    /// Delays the write for a changed container by [`CHAIN_TIME`], unless a write is requested already.
     pub(super) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);
         }
     }
 
-    /// Lets the next write wait for no plugin, because a container has a new address.
+    /// Brings the next write forward without waiting for chained plugins, because a container has a new address.
     pub(super) fn hurry(&mut self) {
         self.is_urgent = true;
         self.next_write = self.next_write.min(self.last_write + ADDRESS_INTERVAL);
@@ -90,7 +92,7 @@ impl Schedule {
     }
 
     pub(super) fn begin_write_interval(&mut self) {
-        // The names and ports of a new container follow its address.
+        // After a new container's address, its names and ports follow soon, so allow the next write earlier.
         let interval = if std::mem::take(&mut self.is_urgent) { CHAIN_TIME } else { WRITE_INTERVAL };
         self.last_write = Instant::now();
         self.next_write = self.last_write + interval;

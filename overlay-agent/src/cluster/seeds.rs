@@ -1,4 +1,4 @@
-//! Contacts the seeds: the hosts in the configuration from which this host learns all others.
+//! Contacts the seeds: the hosts in the configuration from which this host learns of all other hosts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,23 +13,23 @@ use super::instance::Instance;
 
 /// How often the seeds are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often the name of a seed that does not answer is resolved, after the first failures.
+/// The longest pause between two DNS lookups of a seed that does not answer.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
-/// The address of each seed, or `None` if its name is unknown.
+/// The address of each seed, or `None` if its name cannot be resolved.
 type Addresses = BTreeMap<String, Option<SocketAddr>>;
 
 /// The seeds, and the task that contacts them.
 pub(super) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
-    /// When the seeds were added that the first configuration did not have.
+    /// When each seed was added by a reload of the configuration.
     added: BTreeMap<String, Instant>,
     _task: JoinSet<()>,
 }
 
 impl Seeds {
-    /// Contacts the seeds until the result is dropped. `own_address` is that of this host.
+    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped.
     pub(super) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());
@@ -44,17 +44,17 @@ impl Seeds {
         self.added.extend(names.into_iter().filter(|name| !previous.contains(name)).map(|name| (name, Instant::now())));
     }
 
-    /// Whether a new configuration has added a seed within this time.
+    /// Whether a reload of the configuration has added the seed `name` within the last `time`.
     pub(super) fn was_added_within(&self, name: &str, time: Duration) -> bool {
         self.added.get(name).is_some_and(|added| added.elapsed() < time)
     }
 
-    /// The seeds whose names were looked up.
+    /// Returns the result of the DNS lookup of each seed.
     pub(super) fn resolved(&self) -> Addresses {
         self.addresses.borrow().clone()
     }
 
-    /// The addresses of the seeds, in the order of their names.
+    /// Returns the addresses of the seeds, in the order of the configuration.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         let addresses = self.addresses.borrow();
         self.names.borrow().iter().filter_map(|name| *addresses.get(name)?).collect()
@@ -64,9 +64,9 @@ impl Seeds {
 /// A seed whose name was resolved.
 struct Seed {
     address: Option<SocketAddr>,
-    /// When its name is resolved again, if it does not answer.
+    /// When the seed's name is resolved again if the seed does not answer.
     expires: Instant,
-    /// The pause before that. It doubles each time.
+    /// The pause after the next lookup. It doubles each time, up to [`MAX_PAUSE`].
     pause: Duration,
 }
 

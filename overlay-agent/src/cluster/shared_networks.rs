@@ -1,6 +1,26 @@
-//! Which of the hosts' definitions of a network is the cluster's, and which hosts have another one.
+//! Decides which definition of a network wins when hosts disagree, and reports the disagreements.
 //!
-//! It is the best of those that hosts have claimed, even hosts that are down, and of that in the catalog.
+//! There is no leader: any host can create a network, also during a partition. A host that creates the network later
+//! asks its agent for the cluster's definition. The candidates are the definitions in the other hosts' claims, even if
+//! those hosts are down, and the definition in the catalog. The first rule that separates two candidates decides:
+//!
+//! 1. The safer definition wins: first `internal`, then `encrypted`. So a conflict never opens a closed network.
+//! 2. The higher `version` wins. The version rises when a network is created again with other settings.
+//! 3. The more complete definition wins: first one that names its creator, then one that lists its options.
+//! 4. A host that has the network's VXLAN device wins over a host without it, and both win over the catalog.
+//! 5. The lower definition by `Ord` wins, so that all hosts break the tie in the same way.
+//!
+//! For example, three hosts have a network `web`:
+//!
+//! | host | `internal` | `version` | subnet |
+//! |---|---|---|---|
+//! | a | yes | 1 | 10.1.0.0/16 |
+//! | b | yes | 2 | 10.2.0.0/16 |
+//! | c | no | 3 | 10.3.0.0/16 |
+//!
+//! A fourth host gets b's definition: c loses by rule 1, and a by rule 2. The agents do not change the networks on a
+//! and c. They report the differences as problems, until an administrator creates the network again on those hosts.
+//! Which hosts exchange endpoints meanwhile is decided separately, by majority, in the module `compatibility`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +36,8 @@ use crate::clock::unix_time;
 use crate::problem::{Problem, network_problem};
 
 impl Cluster {
-    /// Advertises a network that was created on this host. One without a version existed before the agent was started.
+    /// Advertises a network that was created on this host. A definition without a version belongs to a network that
+    /// existed before the agent was started.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         self.members.removed_here.remove(&network.name);
         if network.version.is_some() {
@@ -42,12 +63,12 @@ impl Cluster {
         self.schedule.request_write();
     }
 
-    /// What the next process on this host must know of the networks.
+    /// Returns the catalog of networks, which is saved for a restart of the agent.
     pub(crate) const fn catalog(&self) -> &Catalog {
         &self.members.catalog
     }
 
-    /// How the cluster defines a network. `None` if it has none, or only on this host.
+    /// Returns the cluster's definition of a network, or `None` if no host, or only this host, has the network.
     pub(crate) fn find_network(&self, name: &str) -> Option<OverlayDefinition> {
         self.members.find_network(name, self.created_elsewhere(name))
     }
@@ -59,7 +80,7 @@ impl Cluster {
             .is_some_and(|current| removed.is_none_or(|removed| current.version > removed.version))
     }
 
-    /// The networks of [`Cluster::find_network`].
+    /// Returns the result of [`Cluster::find_network`] for every known network name.
     pub(crate) fn list_networks(&self) -> Vec<OverlayDefinition> {
         let Members { known, catalog, .. } = &self.members;
         let claimed = known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network.name);
@@ -68,8 +89,9 @@ impl Cluster {
         names.into_iter().filter_map(|name| self.find_network(name)).collect()
     }
 
-    /// The network in the catalog, unless this host has a claim in it. Then its file may have been deleted, of which
-    /// the agent is not told.
+    /// Returns the catalog's definition of a network, unless this host has a claim in that network. In that case the
+    /// entry may be this host's own, and stale: the agent is not notified when a network's configuration file is
+    /// deleted.
     fn created_elsewhere(&self, name: &str) -> Option<&OverlayDefinition> {
         if self.claims.iter().any(|(_, claim)| claim.network.name == name) {
             return None;
@@ -90,7 +112,8 @@ enum Holder {
 }
 
 impl Members {
-    /// The best definition of a network among those of the other hosts and the `stored` one.
+    /// Returns the winning definition of a network, among the other hosts' claims and the definition `stored` in the
+    /// catalog.
     fn find_network(&self, name: &str, stored: Option<&OverlayDefinition>) -> Option<OverlayDefinition> {
         let mut candidates = Vec::new();
         for host in self.known.iter() {
@@ -120,7 +143,7 @@ impl Members {
     }
 }
 
-/// The networks that other hosts define in another way than this one.
+/// Returns a problem for each network that another host defines differently from this host.
 pub(super) fn problems(members: &Members) -> Vec<Problem> {
     let this = &members.this;
     let mut problems = Vec::new();
@@ -133,7 +156,7 @@ pub(super) fn problems(members: &Members) -> Vec<Problem> {
     problems
 }
 
-/// The problem that a definition of this host and one of another host differ.
+/// Returns a problem if this host's definition of a network differs from another host's definition.
 fn compare(
     (this, here): (&Member, &OverlayDefinition),
     (host, there): (&Member, &OverlayDefinition),
@@ -153,7 +176,7 @@ fn compare(
         );
     }
 
-    // `merge` reports what the links of two hosts show.
+    // Skip differences that show in the links of both hosts, because `merge` reports them already.
     let is_reported = this.networks.get(&here.vni).zip(host.networks.get(&there.vni)).is_some_and(|(ours, theirs)| {
         here.vni != there.vni || Difference::find(&ours.definition, &theirs.definition).is_some()
     });

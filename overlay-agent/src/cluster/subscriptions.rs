@@ -20,16 +20,16 @@ use super::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
-/// How long this host waits for the state of the others before it advertises its own.
+/// How long this host waits for the state of the other hosts before it advertises its own.
 ///
-/// It needs their state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too, and
-/// which numbers they had before the agent was restarted.
+/// This host needs that state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too,
+/// and which numbers they had before the agent was restarted.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long this host receives the endpoints of a network in which it has no container yet.
+/// How long this host stays subscribed to a network while it waits for its first container.
 const VISIT_TIME: Duration = Duration::from_secs(10);
-/// How long an admitted container may need until the kernel shows it. If it does not, its ADD has failed.
+/// How long an admitted container may take to appear in the kernel. After that, its ADD counts as failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
 const MAX_ASKED_HOSTS: usize = 3;
@@ -42,10 +42,11 @@ pub(super) enum ReadScope {
     ChangedHosts,
 }
 
-/// The subscriptions of this host.
+/// The networks whose endpoints this host receives.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether the networks of this host were read. If not within [`JOIN_TIMEOUT`], it has none.
+    /// Whether this host's networks have been read from the kernel. If that takes longer than [`JOIN_TIMEOUT`], the
+    /// host is advertised without networks.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -59,9 +60,9 @@ pub(super) struct Subscription {
     pub(super) is_visitor: bool,
     /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
     pub(super) has_joined: bool,
-    /// When the endpoints of all its hosts were last known.
+    /// When the endpoints of all hosts in the network were last known.
     complete: Instant,
-    /// When the containers were admitted that are not in `local` yet, the earliest first.
+    /// The admission time of each container that is not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,
 }
 
@@ -70,7 +71,7 @@ impl Subscriptions {
         Self { networks: BTreeMap::new(), is_published: false, wake }
     }
 
-    /// The networks that exist on this host.
+    /// Returns the networks that exist on this host.
     pub(super) fn local(&self) -> impl Iterator<Item = (&Vni, &Subscription)> {
         self.networks.iter().filter(|(_, network)| !network.is_visitor)
     }
@@ -80,7 +81,7 @@ impl Subscriptions {
         self.networks.values().any(|network| !network.has_joined)
     }
 
-    /// Whether all endpoints that a host has in these networks have arrived.
+    /// Whether all endpoints that a host has in the subscribed networks have arrived.
     pub(super) fn has_all_endpoints_of(&self, host: &Member) -> bool {
         host.networks.keys().all(|vni| !self.networks.contains_key(vni) || host.endpoints.contains_key(vni))
     }
@@ -95,7 +96,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Leaves the networks that `keeps` does not select, unless their first container is being connected.
+    /// Unsubscribes from the networks for which `keeps` is false, unless their first container is being connected.
     pub(super) fn retain(&mut self, members: &mut Members, keeps: impl Fn(Vni, &Subscription) -> bool) {
         self.networks.retain(|vni, network| {
             let stays = keeps(*vni, network) || (network.is_visitor && network.gossip.age() < VISIT_TIME);
@@ -134,7 +135,7 @@ impl Subscriptions {
         Ok(has_new_addresses)
     }
 
-    /// Notes that a container is about to get a free address.
+    /// Records that an ADD in progress is about to take one of the free addresses.
     pub(super) fn note_admission(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             network.admitted.retain(|time| time.elapsed() < CONNECT_TIMEOUT);
@@ -142,7 +143,7 @@ impl Subscriptions {
         }
     }
 
-    /// The addresses of a network that are in use.
+    /// Returns the addresses of a network that are in use.
     pub(super) fn usage<'a>(&'a self, vni: Vni, members: &'a Members, view: &'a View) -> Usage<'a> {
         let network = self.networks.get(&vni);
         let admitted = network.into_iter().flat_map(|network| &network.admitted);
@@ -156,7 +157,7 @@ impl Subscriptions {
         }
     }
 
-    /// Copies the endpoints of all hosts, or only of those that have advertised a change, and adds them to `view`.
+    /// Copies the endpoints of the hosts in `scope` from the gossip state, and applies their changes to `view`.
     pub(super) async fn read(&mut self, scope: ReadScope, members: &mut Members, view: &mut View) {
         for (&vni, network) in &mut self.networks {
             let changed_hosts = network.gossip.take_changed_hosts();
@@ -191,7 +192,7 @@ impl Subscriptions {
         }
     }
 
-    /// What the other hosts must know about the networks of this one.
+    /// Returns the records in which this host advertises its networks.
     pub(super) fn records(&self, claims: &Claims) -> BTreeMap<Vni, NetworkRecord> {
         let records = self.local().map(|(vni, Subscription { local, gossip, .. })| {
             let record = NetworkRecord {
@@ -228,7 +229,8 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Asks some of the hosts whose endpoints are `missing`, and joins the network when none are.
+    /// Requests the endpoints from some of the `missing` hosts. Joins the network when no host is missing, or after
+    /// [`JOIN_TIMEOUT`].
     ///
     /// `missing` is also empty while this agent does not know the other hosts yet. A network with containers then waits
     /// before it joins. A visitor joins at once, so that its ADD is not delayed.

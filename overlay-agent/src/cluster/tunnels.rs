@@ -1,7 +1,8 @@
 //! What the hosts know about each other for their WireGuard tunnels, and about NAT between them.
 //!
-//! A host behind NAT cannot be reached at its own address, and another host may have the same one. So the others know
-//! it by its address in the tunnels, as soon as it has an encrypted network and has learned that it is behind NAT.
+//! A host behind NAT cannot be reached at its own address, and another host may have the same private address. So the
+//! other hosts know it by its WireGuard address, as soon as it has an encrypted network and has learned that it is
+//! behind NAT.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +14,7 @@ use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
 
 impl Members {
-    /// Whether this host is behind NAT, and has a tunnel address that it does not advertise yet.
+    /// Whether this host is behind NAT, and has a WireGuard address that it does not advertise yet.
     pub(super) fn has_discovered_nat(&self) -> bool {
         let can_switch = !self.addresses.is_behind_nat && self.addresses.tunnel.is_some();
         can_switch && !self.port.statistics().public_addresses.is_empty()
@@ -24,14 +25,14 @@ impl Members {
         self.seed_addresses().into_iter().any(|seed| self.is_own_address(seed))
     }
 
-    /// Whether other hosts reach this one at an address: its own one, or a public one that NAT translates to it.
+    /// Whether `address` leads to this host, either directly or as a public address that NAT translates.
     pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         let reaches_itself = statistics.translated.get(&self.this.address) == Some(&address);
         address == self.addresses.outside || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// The address of a host in `seeds`, if it has another one itself, at which this host does not reach it.
+    /// Returns the public address under which a host is listed in `seeds`, if this host reaches it only through NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.port.statistics().translated.get(&host.address)?;
         let is_direct =
@@ -39,14 +40,16 @@ impl Members {
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
     }
 
-    /// Whether a reachable host sends from this address. If it is behind NAT, the others know it by another one.
+    /// Whether a reachable host sends from `address`. A host behind NAT counts too, although it advertises another
+    /// address.
     pub(super) fn answers_at(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         let translated = statistics.translated.iter().filter(|(_, source)| **source == address);
         translated.map(|(advertised, _)| *advertised).chain([address]).any(|address| !self.is_unreachable(address))
     }
 
-    /// The other hosts with WireGuard, also unreachable ones. `is_local` says whether this host has a network.
+    /// Returns the other hosts with WireGuard, including unreachable hosts. `is_local` says whether this host has a
+    /// network.
     pub(super) fn tunnel_hosts(&self, is_local: impl Fn(Vni) -> bool) -> Vec<TunnelHost> {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
         for host in self.others().filter(|host| host.record.id != Some(self.id)) {

@@ -20,29 +20,29 @@ pub(super) struct Usage<'a> {
 
 /// Where the addresses of the other hosts are found.
 pub(super) enum ClusterAddresses<'a> {
-    /// In the index of all addresses, with those of this host.
+    /// In the index of all addresses in the network, which includes this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// In the endpoints of each host, because there is no index.
+    /// In the endpoints of each host. Used when the view has no index, for example because of a duplicate address.
     Hosts(Vec<&'a Endpoints>),
 }
 
 impl Usage<'_> {
-    /// The address of this host's bridge in a subnet.
+    /// Returns the address of this host's bridge in a subnet.
     pub(super) fn gateway(&self, subnet: IpNet) -> Option<IpAddr> {
         self.local?.gateways().find(|address| subnet.contains(address))
     }
 
-    /// The MAC address of this host's gateway, which its containers remember.
+    /// Returns the MAC address of this host's gateway, which its containers have in their ARP caches.
     pub(super) fn gateway_mac(&self) -> Option<Mac> {
         let (mac, _) =
             self.local?.endpoints.iter().find(|(mac, endpoint)| endpoint.is_gateway() && mac.is_of_gateway())?;
         Some(*mac)
     }
 
-    /// The addresses in a host subnet that containers on other hosts have.
+    /// Returns the addresses in a host subnet that containers on other hosts have.
     pub(super) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
         let mut addresses: Vec<IpAddr> = match &self.cluster {
-            // The network may have many thousands.
+            // Iterate over the host subnet if it is smaller than the index, which may have many thousands of addresses.
             ClusterAddresses::Index(index) if capacity(subnet) < index.len() as u128 => {
                 subnet.hosts().filter(|address| index.contains(address)).collect()
             }
@@ -60,15 +60,15 @@ impl Usage<'_> {
         addresses
     }
 
-    /// Number of addresses of a host subnet that no endpoint has.
+    /// Returns the number of addresses of a host subnet that no endpoint has.
     pub(super) fn count_free(&self, subnet: IpNet) -> u128 {
         let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
         capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)
     }
 
-    /// Number of addresses that may have been assigned although the kernel does not show them yet.
+    /// Returns the number of addresses that may have been assigned although the kernel does not show them yet.
     pub(super) fn count_pending(&self) -> u128 {
-        // The bridge gets its address with the first container.
+        // Reserve an address for the gateway, which the bridge only gets with the first container.
         let lacks_gateway = self.local.is_none_or(|network| network.gateways().next().is_none());
         self.admitted as u128 + u128::from(lacks_gateway)
     }
@@ -79,7 +79,7 @@ impl Usage<'_> {
     }
 }
 
-/// Number of addresses of a host subnet that endpoints can have, with the gateway.
+/// Returns the number of addresses of a host subnet that endpoints can have, including the gateway.
 pub(super) fn capacity(subnet: IpNet) -> u128 {
     let bits = u32::from(subnet.max_prefix_len() - subnet.prefix_len());
     1_u128.checked_shl(bits).unwrap_or(u128::MAX).saturating_sub(2)

@@ -1,4 +1,5 @@
-//! The endpoints of all hosts, merged for the kernel. A change of one endpoint is applied without a look at the others.
+//! The endpoints of all hosts, merged for the kernel. A change of one endpoint is applied without merging everything
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -12,22 +13,23 @@ use crate::problem::Problem;
 /// What has changed in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Changes {
-    /// Anything.
+    /// Anything may have changed, so a full update is needed.
     #[default]
     All,
-    /// Only these endpoints of other hosts.
+    /// Only these endpoints of other hosts have changed.
     Endpoints(EndpointChanges),
 }
 
-/// The merged endpoints.
+/// The endpoints of all hosts, merged by network.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) remote: RemoteNetworks,
-    /// The IP addresses of all endpoints of a network. Missing if two have the same, so that each change needs a merge.
+    /// The IP addresses of all endpoints in each network. A network is missing while two of its endpoints have the same
+    /// address; each change then needs a full merge.
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
     /// Contradictions between the hosts.
     pub(super) problems: BTreeSet<Problem>,
-    /// What has changed since the agent last took it.
+    /// The changes that the main loop has not fetched yet.
     pub(super) changes: Changes,
     /// Whether all hosts must be merged again.
     pub(super) is_outdated: bool,
@@ -94,7 +96,8 @@ impl View {
     }
 }
 
-/// Replaces the addresses of changed endpoints by their new ones. Returns whether no other endpoint has one of them.
+/// Replaces the old addresses of the changed endpoints in the index `addresses`. Returns `false` if another endpoint
+/// already has one of the new addresses.
 fn replace_addresses(changed: &ChangedEndpoints, new: &Endpoints, addresses: &mut HashSet<IpAddr>) -> bool {
     for address in changed.values().flatten().flat_map(|record| &record.endpoint.addresses) {
         addresses.remove(address);

@@ -1,6 +1,6 @@
 //! Gives each container of another host an ingress address of this host.
 //!
-//! The kernel's routes say which container has which address. So a connection goes on when the agent is restarted.
+//! The assignments are stored only in the kernel's routes, so open connections survive a restart of the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,14 +12,14 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own address in a network.
 pub(super) type Target = (Vni, IpAddr);
 
-/// Keeps the addresses that the targets have already, and chooses free ones for the others. `subnets` are the IPv4
-/// ingress addresses of this host in each network. Targets for which no address is left are missing in the result.
+/// Assigns an ingress address to each target, keeping the `existing` assignments. `subnets` has this host's range of
+/// IPv4 ingress addresses in each network. A target is missing from the result if its range is full.
 pub(super) fn assign(
     existing: &BTreeMap<Target, IpAddr>,
     targets: &BTreeSet<Target>,
     subnets: &IngressNetworks,
 ) -> BTreeMap<Target, IpAddr> {
-    // The networks of a host may have the same ingress addresses, so each address has one user in all of them.
+    // The ranges of a host's networks may overlap, so an address must be unique across all networks.
     let mut used: BTreeSet<IpAddr> = existing.values().copied().collect();
     let mut next: BTreeMap<(Vni, Family), u32> = BTreeMap::new();
     let mut assigned = BTreeMap::new();

@@ -1,7 +1,7 @@
-//! The containers of this host that `cnm drain` has taken out.
+//! Remembers the local containers for which `cnm drain` was run, and which get no new ingress connections.
 //!
-//! Each is known by the index of its link on the host. A container that is started again may have the same id and
-//! address, but gets a new link. A file in `/run` keeps the indexes while the agent is restarted.
+//! A container is identified by the index of its link on the host. A container that is started again may have the same
+//! id and address, but gets a new link. A file in `/run` keeps the indexes while the agent is restarted.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ pub(super) struct Drained {
 }
 
 impl Drained {
-    /// Reads what the previous process has saved.
+    /// Reads the link indexes that the previous agent process has saved.
     pub(super) fn open(path: PathBuf) -> Self {
         let links = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { path, links: links.unwrap_or_default() }
@@ -29,7 +29,8 @@ impl Drained {
         self.save()
     }
 
-    /// The addresses of the containers, each with the index of its bridge. Forgets those whose link is deleted.
+    /// Returns the addresses of the drained containers, each with the index of its bridge. Forgets containers whose
+    /// link is deleted.
     pub(super) fn addresses(&mut self, linux: &mut Linux) -> Result<BTreeSet<(u32, IpAddr)>, KernelError> {
         let mut links = Vec::new();
         for index in &self.links {
@@ -54,7 +55,7 @@ impl Drained {
     }
 }
 
-/// The addresses of the container behind a link, each with the index of its bridge.
+/// Returns the addresses of the container that a veth leads to, each with the index of its bridge.
 pub(super) fn container_addresses(link: &Link) -> impl Iterator<Item = (u32, IpAddr)> {
     OwnerTag::addresses(&link.alias).into_iter().map(|net| (link.master, net.addr()))
 }

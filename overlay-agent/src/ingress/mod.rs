@@ -2,8 +2,8 @@
 //!
 //! [`RoutingMesh::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
 //! other hosts learn them with the containers. [`RoutingMesh::write`] makes this host send connections to the
-//! containers of all hosts: rules that choose one, and an ingress address with a route for each container on another
-//! host.
+//! containers of all hosts: it writes load-balancing rules, and an ingress address with a route for each container on
+//! another host.
 
 mod addresses;
 mod drained;
@@ -38,23 +38,24 @@ use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
 
-/// What a host does with connections to the ports of overlays: [`Ingress`], or nothing in the simulation.
+/// The routing mesh of a host. [`Ingress`] is the real implementation; the simulation's implementation does nothing.
 #[async_trait(?Send)]
 pub(crate) trait RoutingMesh {
     /// Begins to receive changes of published ports.
     fn watch(&mut self) -> Result<(), KernelError>;
 
     /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever.
-    /// Can be cancelled.
+    /// Cancel safe.
     async fn changed(&mut self) -> io::Result<()>;
 
-    /// What an administrator should correct.
+    /// Returns the current port conflicts and blocked probes.
     fn problems(&self) -> Vec<Problem>;
 
-    /// Probes the ports of this host's containers. Returns whether one has opened or closed.
+    /// Probes the ports of this host's containers. Returns whether any port has opened or closed.
     fn probe(&mut self) -> bool;
 
-    /// Marks the container behind some links as drained. Returns the networks in which it has ports.
+    /// Marks the container that the host's links `names` lead to as drained. Returns the networks in which it has
+    /// ingress ports.
     fn drain(
         &mut self,
         names: &[String],
@@ -62,7 +63,7 @@ pub(crate) trait RoutingMesh {
         kernel: &OverlayTables,
     ) -> Result<BTreeSet<String>, KernelError>;
 
-    /// Writes the published ports of this host's containers to `networks`, and whether they take connections.
+    /// Adds the published ports of this host's containers to `networks`, and marks closed ports and drained containers.
     fn add_local(
         &mut self,
         ingress: &IngressNetworks,
@@ -71,7 +72,7 @@ pub(crate) trait RoutingMesh {
         kernel: &OverlayTables,
     ) -> Result<(), KernelError>;
 
-    /// Sends connections to the containers of `local` and `remote`.
+    /// Writes the rules and routes that load-balance connections between the containers in `local` and `remote`.
     fn write(
         &mut self,
         ingress: &IngressNetworks,
@@ -80,7 +81,8 @@ pub(crate) trait RoutingMesh {
         kernel: &OverlayTables,
     ) -> Result<(), KernelError>;
 
-    /// Lets the connections to the host with a tunnel address wait for it. `remote` still has its containers.
+    /// Keeps the open connections to the unreachable host at `vtep` for a while. `remote` must still list the host's
+    /// containers.
     fn begin_outage(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork);
 }
 
@@ -89,12 +91,13 @@ pub(crate) struct Ingress {
     linux: Linux,
     firewall: HostFirewall,
     started: Instant,
-    /// Opened with the first network that has `ingress`, because the kernel reports each change of any rule.
+    /// The subscription to nftables changes. It is opened only with the first `ingress` network, because it makes the
+    /// kernel report every change of every rule.
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
-    /// The firewall's generation before `held` was read, and before `written` was compared. As long as it is the same,
-    /// thousands of ports need not be listed again.
+    /// The nftables generation before `held` was read, and before `written` was compared. As long as the generation is
+    /// the same, thousands of ports need not be listed again.
     held_generation: Option<u32>,
     written_generation: Option<u32>,
     probes: Probes,
@@ -102,7 +105,7 @@ pub(crate) struct Ingress {
     outages: Outages,
     /// The ports as they were last written. Empty if they are unknown.
     written: IngressPorts,
-    /// Whether the kernel is known to have no ports and no hosts.
+    /// Whether the kernel is known to have no ingress ports and no ingress hosts, so that nothing needs deleting.
     is_cleared: bool,
     problems: Vec<Problem>,
 }
@@ -147,7 +150,7 @@ impl RoutingMesh for Ingress {
                 continue;
             };
 
-            // The plugin may have published the ports a moment ago.
+            // Read the ports again, because `portmap` may have published them a moment ago.
             let addresses = BTreeSet::from_iter(container_addresses(&link));
             let device = self.device(Some(link.master))?;
             self.read_held_ports()?;
@@ -210,7 +213,7 @@ impl RoutingMesh for Ingress {
         let targets: BTreeSet<Target> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
         let addresses = assign(&existing, &targets, ingress);
 
-        // Routes come before the rules that need them, and go after them.
+        // Add routes before the rules that need them, and delete routes only after those rules.
         let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
         let new = new.filter_map(|((vni, gateway), address)| {
             let link = kernel.bridge(*vni)?;
@@ -280,12 +283,12 @@ impl Ingress {
         Ok(())
     }
 
-    /// The ports that the containers behind a bridge publish on all hosts.
+    /// Returns the ports that the containers on the bridge `device` publish on all hosts.
     fn ingress_ports(&self, device: Option<&str>) -> impl Iterator<Item = &HeldPort> {
         self.held.iter().filter(move |port| port.ingress && device == Some(&port.device))
     }
 
-    /// The networks with `ingress` whose links exist, and whose other hosts are known.
+    /// Returns the networks with `ingress` whose links exist, and whose other hosts are known.
     fn select_networks<'a>(
         &mut self,
         ingress: &IngressNetworks,
@@ -304,13 +307,13 @@ impl Ingress {
         Ok(networks)
     }
 
-    /// The name of a link.
+    /// Returns the name of the link with this index, if it exists.
     fn device(&mut self, link: Option<u32>) -> Result<Option<String>, KernelError> {
         let Some(link) = link else { return Ok(None) };
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }
 
-    /// The routes from ingress addresses to containers on other hosts.
+    /// Returns the routes from ingress addresses to containers on other hosts.
     fn read_routes(&mut self, networks: &[IngressNetwork<'_>]) -> Result<BTreeMap<Target, Route>, KernelError> {
         let mut routes = BTreeMap::new();
         for network in networks {
@@ -342,7 +345,8 @@ impl Ingress {
         self.written_generation = generation;
 
         for device in ports.values().map(|port| port.device.as_str()).collect::<BTreeSet<_>>() {
-            // Answers to 127.0.0.1 arrive at the bridge, and the kernel drops them otherwise. `portmap` does the same.
+            // Without `route_localnet`, the kernel drops replies to 127.0.0.1 that arrive at the bridge. `portmap` sets
+            // it, too.
             let key = format!("net/ipv4/conf/{device}/route_localnet");
             if self.linux.sysctl(Netns::Host, &key)?.as_deref() == Some("0") {
                 self.linux.set_sysctl(Netns::Host, &key, "1")?;
@@ -355,7 +359,8 @@ impl Ingress {
         Ok(())
     }
 
-    /// Makes changes of the host. The error `ignored` means that one was made already.
+    /// Applies changes in the host's namespace. The errno `ignored` counts as success: it means that the change was
+    /// made already.
     fn apply(&mut self, changes: &[Change], ignored: i32) -> Result<(), KernelError> {
         let answers = self.linux.apply(Netns::Host, changes).into_iter();
         answers.filter(|answer| !matches!(answer, Err(error) if error.errno == ignored)).collect()

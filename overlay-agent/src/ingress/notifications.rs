@@ -9,16 +9,17 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::notifications::{Notifications, subscribe};
 
-/// With more bytes of notifications, `portmap` probably changes a range of ports, in many transactions.
+/// From this many bytes of notifications on, `portmap` is probably changing a port range, in many transactions.
 const RANGE_BYTES: usize = 8192;
-/// After how long a pause it counts as finished, and how long it may take.
+/// The change of a port range counts as finished after a pause of `RANGE_PAUSE`, or at the latest after
+/// `RANGE_TIMEOUT`.
 const RANGE_PAUSE: Duration = Duration::from_millis(300);
 const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The subscription to changes of published ports.
 pub(super) struct PortChanges {
     notifications: Notifications,
-    /// When the changes of a range have begun, and when the last one has arrived.
+    /// While a port range is being changed: when its first and its latest notification arrived.
     range: Option<(Instant, Instant)>,
 }
 
@@ -29,8 +30,8 @@ impl PortChanges {
         Ok(Self { notifications, range: None })
     }
 
-    /// Waits until ports have changed. A range is one change: each part of it would make all hosts write all of its
-    /// ports again. Can be cancelled.
+    /// Waits until published ports have changed. A port range is reported once, at its end: otherwise, each transaction
+    /// would make all hosts rewrite the whole range. Cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.range.is_none() {
             let received = self.notifications.changed().await?;

@@ -1,6 +1,6 @@
 //! Remembers the containers of unreachable hosts, so that their connections survive a short outage.
 //!
-//! The cluster forgets such a host after two seconds, and new connections avoid it. Open ones need their ingress
+//! The cluster forgets such a host after two seconds, and new connections avoid it. Open connections need their ingress
 //! address and their entry in connection tracking when the host returns.
 
 use std::collections::BTreeMap;
@@ -11,15 +11,16 @@ use tokio::time::Instant;
 
 use crate::networks::{RemoteNetwork, Vni};
 
-/// How long connections wait for an unreachable host: for an outage of a minute, and until the agents meet again.
+/// How long connections to an unreachable host are kept: an outage of one minute, plus the time for the agents to
+/// reconnect.
 const OUTAGE_TIME: Duration = Duration::from_secs(80);
 
-/// What each host had in a network when it became unreachable, by its tunnel address, and when that was.
+/// The endpoints of each unreachable host and the start of its outage, by VNI and tunnel address.
 #[derive(Default)]
 pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
 
 impl Outages {
-    /// Copies the gateway of a host, and its containers with ports.
+    /// Records the start of a host's outage, and saves its gateway and its containers with published ports.
     pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
         let mut host = RemoteNetwork::default();
         for (mac, located) in remote.endpoints.iter().filter(|(_, located)| located.vtep == vtep) {
@@ -29,19 +30,21 @@ impl Outages {
         }
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
-        // A host may be forgotten again before its endpoints have returned.
+        // Do not overwrite an earlier copy with an empty one: a host may fail again before its endpoints have returned.
         if !host.endpoints.is_empty() {
             self.0.insert((vni, vtep), (host, Instant::now()));
         }
     }
 
-    /// What the hosts had that are still unreachable. `remote` has the reachable ones.
+    /// Returns the saved endpoints of the hosts that are still unreachable. `remote` has the endpoints of the reachable
+    /// hosts.
     pub(super) fn unreachable(&mut self, vni: Vni, remote: &RemoteNetwork) -> RemoteNetwork {
         self.0.retain(|_, (_, since)| since.elapsed() < OUTAGE_TIME);
 
         let mut unreachable = RemoteNetwork::default();
         for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
-            // The host's record returns before its endpoints.
+            // Check the endpoints rather than `remote.vteps`, because a returning host's record arrives before its
+            // endpoints.
             if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
                 unreachable.endpoints.extend(host.endpoints.clone());
                 unreachable.ingress.extend(&host.ingress);

@@ -1,4 +1,4 @@
-//! Which containers get the connections to a port of this host, from what all hosts advertise.
+//! Decides, from what all hosts advertise, which containers get the connections to each ingress port of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +23,7 @@ pub(super) struct IngressNetwork<'a> {
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
     pub(super) remote: &'a RemoteNetwork,
-    /// What the hosts had that have been unreachable for a short time.
+    /// The saved endpoints of hosts that have been unreachable for a short time.
     pub(super) unreachable: RemoteNetwork,
 }
 
@@ -32,17 +32,18 @@ impl IngressNetwork<'_> {
         &self.local.definition.name
     }
 
-    /// The addresses of the containers on other hosts that have ports.
+    /// Returns the addresses of the containers on other hosts that have ports.
     pub(super) fn remote_targets(&self) -> impl Iterator<Item = Target> {
         let endpoints = self.remote.endpoints.values().chain(self.unreachable.endpoints.values());
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
-    /// The containers of each port. `addresses` are the ingress addresses of those on other hosts.
+    /// Returns the target containers of each ingress port. `addresses` has the ingress addresses of the remote
+    /// containers.
     fn ports(&self, addresses: &BTreeMap<Target, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add = |port: &IngressPort, address: IpAddr, readiness| {
-            // A newer version may know other protocols.
+            // Skip protocols that only a newer agent knows.
             if let Some(protocol) = Protocol::of_number(port.protocol) {
                 let target = SocketAddr::new(address, port.target.port());
                 ports.entry((protocol, port.port)).or_default().entry(target).or_insert(readiness);
@@ -63,7 +64,7 @@ impl IngressNetwork<'_> {
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
-    /// The other hosts, with the ingress addresses of each.
+    /// Returns the other hosts, with the ingress addresses of each.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         let group = network_group(self.name());
         let gateways = [self.remote, &self.unreachable].into_iter().flat_map(|network| {
@@ -75,8 +76,8 @@ impl IngressNetwork<'_> {
         })
     }
 
-    /// The TCP ports of this host's containers that another container has, too. Only for those, a probe changes where
-    /// connections go.
+    /// Returns the TCP ports of local containers that are load-balanced between several containers. Only these ports
+    /// are worth probing, because their connections can go elsewhere.
     fn shared_ports(&self) -> BTreeSet<SocketAddr> {
         let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
         let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
@@ -101,11 +102,11 @@ impl IngressNetwork<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Readiness {
     Listening,
-    /// It listens, but is about to be stopped.
+    /// The container listens, but is about to be stopped.
     Drained,
-    /// It refuses connections.
+    /// The container refuses connections.
     Closed,
-    /// Its host does not answer.
+    /// The container's host does not answer.
     Unreachable,
 }
 
@@ -119,7 +120,8 @@ impl Readiness {
     }
 }
 
-/// Gives new connections to the containers of a port that are the most ready. If all are closed, they refuse at once.
+/// Selects the containers with the best [`Readiness`] as the targets of a port. If all containers are closed, they
+/// remain targets, so that clients are refused at once.
 fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) -> PortTargets {
     let mut port = PortTargets { device: device.to_owned(), ..PortTargets::default() };
     for family in Family::BOTH {
@@ -139,7 +141,7 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
     port
 }
 
-/// The ports that are probed, by the gateway that does it.
+/// Returns the ports to probe, by the gateway from which the probes are sent.
 pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway, BTreeSet<SocketAddr>> {
     let mut targets: BTreeMap<Gateway, BTreeSet<SocketAddr>> = BTreeMap::new();
     for network in networks {
@@ -153,8 +155,8 @@ pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway
     targets
 }
 
-/// The hosts of all networks. If two hosts have the same addresses for a moment after a partition, the first one is
-/// kept.
+/// Returns the other hosts of all ingress networks. If the ingress addresses of two hosts overlap, as they can briefly
+/// after a partition, only the first host is kept.
 pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     let mut hosts: Vec<IngressHost> = Vec::new();
     for host in networks.iter().flat_map(IngressNetwork::hosts) {
@@ -165,10 +167,10 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     hosts
 }
 
-/// The ports of this host, and what an administrator should correct.
+/// Returns this host's ingress ports with their targets, and a problem for each port conflict.
 ///
-/// A container of this host that has published a port on this host only keeps it. If two networks have a port, the one
-/// with containers on this host gets the connections, otherwise that with the lower VNI.
+/// A port that a local container publishes without ingress stays with that container. If two networks publish the same
+/// port, the network with containers on this host wins, or else the network with the lower VNI.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<Target, IpAddr>,
@@ -187,7 +189,7 @@ pub(super) fn ports(
     });
 
     let mut ports = IngressPorts::new();
-    // The ports that a network does not get, by the network, the protocol and who has them.
+    // The port numbers that a network has lost, by VNI, network name, protocol and the port's holder.
     let mut conflicts: BTreeMap<(Vni, &str, Protocol, String), Vec<u16>> = BTreeMap::new();
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {

@@ -1,7 +1,8 @@
 //! Finds the TCP ports on which containers of this host do not listen.
 //!
 //! A probe is a SYN from the gateway's address. The kernel answers the SYN-ACK with a reset, so the server accepts no
-//! connection. Only a reset means closed: a container's firewall that drops or rejects the probe changes nothing.
+//! connection. A port counts as closed only if it answers with a reset, not if the container's firewall drops the probe
+//! or rejects it by ICMP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +17,7 @@ use crate::problem::{Problem, local_problem};
 
 /// After how many probes without a reply a closed port counts as open again.
 const SILENT_ROUNDS: u8 = 4;
-/// How many probes are sent before the replies are read. They must fit into the socket's buffer.
+/// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
 
 const SYN: u8 = 2;
@@ -44,7 +45,8 @@ pub(super) struct Probes {
 /// The probes of one gateway.
 #[derive(Default)]
 struct Prober {
-    /// `None` as long as it cannot be opened, for example because the address is tentative.
+    /// `None` as long as the socket cannot be opened, for example because the gateway's IPv6 address is still
+    /// tentative.
     socket: Option<SynSocket>,
     targets: BTreeSet<SocketAddr>,
     /// The closed ports, with the number of probes since their last reset.
@@ -54,7 +56,8 @@ struct Prober {
 }
 
 impl Probes {
-    /// Replaces the ports. New ones are probed at once, so that a container is not advertised as open before it is.
+    /// Replaces the ports to probe. New ports are probed at once, so that a port is not advertised as open before the
+    /// container listens.
     pub(super) fn set_targets(&mut self, targets: BTreeMap<Gateway, BTreeSet<SocketAddr>>) {
         let mut previous = std::mem::take(&mut self.gateways);
         for (gateway, targets) in targets {
@@ -72,7 +75,7 @@ impl Probes {
         self.has_changed |= previous.values().any(|prober| !prober.closed.is_empty());
     }
 
-    /// Probes all ports. Returns whether any has opened or closed since the last call.
+    /// Probes all ports. Returns whether any port has opened or closed since the last call.
     pub(super) fn repeat(&mut self) -> bool {
         for (gateway, prober) in &mut self.gateways {
             self.has_changed |= prober.probe(gateway, &prober.targets.clone());
@@ -80,7 +83,7 @@ impl Probes {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// One problem for each bridge on which the firewall of this host refuses probes.
+    /// Returns one problem for each bridge on which the firewall of this host refuses probes.
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.gateways.iter().filter_map(|(Gateway { device, .. }, prober)| {
             let target = prober.blocked.first()?;
@@ -94,17 +97,17 @@ impl Probes {
         })
     }
 
-    /// Whether a container behind the bridge with this index refuses connections to a port.
+    /// Whether a container on the bridge with this index refuses connections to a port.
     pub(super) fn is_closed(&self, link: u32, target: SocketAddr) -> bool {
         self.gateways.iter().any(|(gateway, prober)| gateway.link == link && prober.closed.contains_key(&target))
     }
 }
 
 impl Prober {
-    /// Probes some of the targets. Returns whether any has opened or closed.
+    /// Probes `targets`. Returns whether any port has opened or closed.
     ///
-    /// It does not wait: the kernel normally passes a packet through a veth pair, and answers it, within send(2). A
-    /// later reply is read by the next call.
+    /// This function does not wait: the kernel normally passes a packet through a veth pair, and answers it, within
+    /// send(2). A later reply is read by the next call.
     fn probe(&mut self, gateway: &Gateway, targets: &BTreeSet<SocketAddr>) -> bool {
         if self.socket.is_none() {
             let socket = SynSocket::open(gateway);
@@ -119,7 +122,8 @@ impl Prober {
         });
         for some in Vec::from_iter(targets).chunks(MAX_UNREAD) {
             for &&target in some {
-                // After other errors, the port has no reply, and so counts as open.
+                // A permission error comes from this host's firewall. After other errors, the port just gets no reply,
+                // and counts as open.
                 if socket.send(target).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
                     self.blocked.insert(target);
                 } else {
@@ -143,7 +147,7 @@ struct SynSocket {
     /// A raw socket. The standard library has no type for it, but its UDP socket makes the same system calls.
     raw: UdpSocket,
     source: SocketAddr,
-    /// Keeps other programs from using the source port.
+    /// A bound TCP socket that keeps other programs from using the source port.
     _reservation: Socket,
 }
 
@@ -165,7 +169,7 @@ impl SynSocket {
         self.raw.send_to(&syn_segment(self.source, target), (target.ip(), 0))
     }
 
-    /// The sender and the TCP flags of each reply that has arrived.
+    /// Returns the sender and the TCP flags of each reply that has arrived.
     fn replies(&self) -> impl Iterator<Item = (SocketAddr, u8)> {
         std::iter::from_fn(|| {
             let mut packet = [0; 80];
@@ -179,7 +183,8 @@ impl SynSocket {
     }
 }
 
-/// A socket filter for the segments to one port. Without it, a raw socket receives all TCP packets to its address.
+/// Returns a socket filter for the segments to one port. Without it, a raw socket receives all TCP packets to its
+/// address.
 fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
     const DESTINATION_PORT_OFFSET: u32 = 2;
     // Register X gets the offset of the TCP header: the length of the IPv4 header, or 0 for IPv6.
@@ -193,17 +198,18 @@ fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
     ]
 }
 
-/// A TCP header with the flag SYN and no options.
+/// Returns a TCP header with the flag SYN and no options.
 fn syn_segment(source: SocketAddr, target: SocketAddr) -> [u8; 20] {
     const TCP: u8 = 6;
     let mut segment = [0; 20];
     segment[..2].copy_from_slice(&source.port().to_be_bytes());
     segment[2..4].copy_from_slice(&target.port().to_be_bytes());
     segment[4..8].copy_from_slice(&rand::random::<[u8; 4]>());
-    // The length in words, the flags, and the window.
+    // The header length in 32-bit words, the flags, and the window.
     segment[12..16].copy_from_slice(&[5 << 4, SYN, 0xff, 0xff]);
 
-    // The pseudo headers of IPv4 and IPv6 differ only in zeros and in the order of their words.
+    // One checksum formula serves both families: their pseudo headers differ only in zeros and in the order of their
+    // words.
     let octets = |address: SocketAddr| match address.ip() {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),

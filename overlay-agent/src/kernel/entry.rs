@@ -7,7 +7,7 @@ use linux::neighbour::{self, BROADCAST, Entry, Origin};
 use model::Mac;
 use netlink::Batch;
 
-/// The key of an entry: the tables of an overlay have at most one entry for each.
+/// The key of a forwarding or neighbour entry. An overlay has at most one entry for each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
     Broadcast(IpAddr),
@@ -27,7 +27,7 @@ impl From<Entry> for Key {
     }
 }
 
-/// A change of one entry of a link.
+/// A change of one forwarding or neighbour entry. The number is the index of the entry's link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     /// Creates or replaces an entry for another host's endpoint.

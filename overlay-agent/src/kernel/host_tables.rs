@@ -1,4 +1,4 @@
-//! Every read and write of the kernel that the tables of the overlays need.
+//! The kernel operations that overlays need, as a trait that the simulation can replace.
 
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use super::entry::Change;
 use crate::networks::Vni;
 use crate::upgrade;
 
-/// How many changes are sent at once. The kernel's answers must fit into the socket's buffer (about 200 KiB).
+/// How many changes are sent at once. The kernel's replies must fit into the socket's buffer (about 200 KiB).
 const MAX_BATCH_CHANGES: usize = 128;
 
 /// The links, the entries and the firewall of a host: in the kernel, or in the simulation.
@@ -26,19 +26,19 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
     /// Lists all forwarding and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
-    /// Changes entries, and returns one sentence for each change that is refused.
+    /// Changes entries, and returns one error message for each change that is refused.
     fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError>;
-    /// Sets the source address of the VXLAN device with an index.
+    /// Sets the source address of the VXLAN device with the index `device`.
     fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError>;
-    /// The networks whose entries another control plane writes.
+    /// Returns the networks whose entries another control plane writes.
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError>;
-    /// The number of the firewall's last change.
+    /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;
     /// Replaces the hosts from which the firewall accepts the VXLAN packets of a network.
     fn set_senders(&mut self, network: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError>;
 }
 
-/// The kernel of the network namespace in which it is opened.
+/// The real kernel, in the network namespace that was current at [`KernelTables::open`].
 #[derive(Debug)]
 pub(super) struct KernelTables {
     linux: Linux,
@@ -78,7 +78,7 @@ impl HostTables for KernelTables {
 
             for (change, answer) in chunk.iter().zip(answers) {
                 match answer {
-                    // The link or the entry was deleted meanwhile.
+                    // Ignore ENODEV and ENOENT: the link or the entry was deleted meanwhile.
                     Err(refusal) if [ENODEV, ENOENT].contains(&refusal.errno) => {}
                     Err(refusal) => problems.push(refused(change.to_string(), refusal).to_string()),
                     Ok(()) => {}

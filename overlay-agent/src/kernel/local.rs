@@ -1,5 +1,5 @@
-//! Follows the containers of this host by the kernel's notifications. So a new container does not make the agent read
-//! the entries for those of all other hosts.
+//! Tracks this host's containers by the kernel's notifications, so that a new container does not make the agent dump
+//! the entries for all remote containers.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,9 +11,10 @@ use super::overlay::{Devices, Overlay, Tables};
 use crate::networks::{RemoteNetwork, RemoteNetworks, Vni};
 use crate::notifications::Received;
 
-/// Applies notifications to the entries of this host's containers in `tables`. `devices` are those of each network.
+/// Applies notifications to the entries of this host's containers in `tables`. `devices` has the VXLAN device and the
+/// bridge of each network.
 ///
-/// Returns `false` if that is not enough, because they concern a container on another host.
+/// Returns `false` if a full update is needed, because a notification concerns a container on another host.
 pub(super) fn follow(
     tables: &mut Tables,
     received: &Received,
@@ -40,7 +41,8 @@ pub(super) fn follow(
         if let Some(position) = replaced {
             tables.entries.swap_remove(position);
         }
-        // Others were learnt from packets, for example before ADD created the static entry.
+        // Skip dynamic entries: the kernel has learnt them from packets, for example before ADD created the static
+        // entry.
         if exists && changed.is_static() {
             tables.entries.push(changed);
         }
@@ -48,14 +50,14 @@ pub(super) fn follow(
     true
 }
 
-/// The network to which a link belongs.
+/// Returns the network to which a link belongs.
 fn network_of(index: u32, tables: &Tables, devices: &BTreeMap<Vni, Devices>) -> Option<Vni> {
     let link = tables.links.iter().find(|link| link.index == index)?;
     devices.iter().find(|(_, devices)| [link.index, link.master].contains(&devices.bridge)).map(|(vni, _)| *vni)
 }
 
 impl Overlay<'_> {
-    /// The entries of this host's containers.
+    /// Returns the static forwarding and neighbour entries of this host's containers.
     pub(super) fn entries_of_containers(&self) -> impl Iterator<Item = ListedEntry> {
         let static_entries = self.entries.iter().map(|listed| **listed).filter(|listed| listed.is_static());
         static_entries.filter(|listed| match listed.entry {
@@ -65,16 +67,16 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each container of this host has its entries. If not, it is being connected, or the agent has deleted
-    /// them, see [`Overlay::repair_local`].
+    /// Whether each container of this host has its entries. If not, a container is being connected, or the agent has
+    /// deleted its entries, see [`Overlay::repair_local`].
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()
     }
 }
 
-/// Whether a container on another host has the MAC or IP address of an entry. Then its entries may have to be written
-/// again.
+/// Whether a container on another host has the MAC or IP address of an entry. Then that container's entries may have to
+/// be written again.
 fn is_on_another_host(entry: Entry, remote: &RemoteNetwork) -> bool {
     match entry {
         Entry::Tunnel { mac, .. } | Entry::Port { mac } => remote.endpoints.contains_key(&mac),

@@ -1,8 +1,8 @@
-//! Reads and writes the tables of the overlays in this host's kernel.
+//! Reads and writes the forwarding and neighbour tables of the overlays in this host's kernel.
 //!
-//! [`OverlayTables::update`] reads the containers of this host, and writes those of the other hosts: forwarding
-//! entries, neighbour entries, and the hosts from which the firewall accepts VXLAN packets. [`watch_overlays`] says
-//! when to call it again.
+//! [`OverlayTables::update`] reads the containers of this host, and writes what is needed to reach the other hosts:
+//! forwarding entries, neighbour entries, and the hosts from which the firewall accepts VXLAN packets.
+//! [`watch_overlays`] says when to call it again.
 
 mod entry;
 mod host_tables;
@@ -32,11 +32,11 @@ use overlay::{Devices, Overlay, Tables};
 use plan::endpoint_entries;
 pub(crate) use tunnel_addresses::TunnelAddresses;
 
-/// The tables of the overlays on a host.
+/// The forwarding and neighbour tables of the overlays on a host.
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// Until then, entries that a previous process wrote stay, except those for `complete_hosts`.
+    /// Until this time, entries that a previous agent process wrote are kept, except the entries for `complete_hosts`.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
     /// The other hosts of each network at the last update.
@@ -45,12 +45,12 @@ pub struct OverlayTables {
     devices: BTreeMap<Vni, Devices>,
     /// The networks of other control planes at the last update.
     foreign: Vec<Vni>,
-    /// The entries of this host's containers, as of the last update and the notifications since then. `None`: they must
-    /// be read.
+    /// The entries of this host's containers, as of the last update and the notifications since then. `None`: the
+    /// entries must be dumped again.
     local: Option<Vec<ListedEntry>>,
-    /// What the firewall accepts, as of the last update.
+    /// The hosts from which the firewall accepts VXLAN packets in each network, as of the last update.
     senders: Vec<Senders>,
-    /// The number of the firewall's last change when `senders` were restored.
+    /// The nftables generation at which `senders` were last restored.
     generation: Option<u32>,
 }
 
@@ -67,7 +67,7 @@ struct Senders {
 pub struct Update {
     /// The networks of this host that have no other control plane.
     pub networks: LocalNetworks,
-    /// What the kernel has refused, one sentence each.
+    /// One error message for each change that the kernel has refused.
     pub problems: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ impl OverlayTables {
         Ok(Self::new(Box::new(KernelTables::open()?), stale_time))
     }
 
-    /// Like [`OverlayTables::open`], for any host.
+    /// Like [`OverlayTables::open`], but with the given kernel, which may be simulated.
     pub(crate) fn new(host: Box<dyn HostTables>, stale_time: Duration) -> Self {
         Self {
             host,
@@ -98,7 +98,7 @@ impl OverlayTables {
         }
     }
 
-    /// The index of a network's bridge, as of the last update.
+    /// Returns the index of a network's bridge, as of the last update.
     #[must_use]
     pub fn bridge(&self, vni: Vni) -> Option<u32> {
         self.devices.get(&vni).map(|devices| devices.bridge)
@@ -127,9 +127,6 @@ impl OverlayTables {
     ///
     /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts
     /// VXLAN packets from the hosts that receive broadcasts.
-    ///
-    /// # Errors
-    /// If the kernel does not list its links, addresses or entries.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
@@ -162,11 +159,8 @@ impl OverlayTables {
         Ok(Update { networks: managed.map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect(), problems })
     }
 
-    /// Reads the networks of this host again, after these notifications. Returns `None` if something else than
-    /// containers of this host has changed. Then call [`OverlayTables::update`].
-    ///
-    /// # Errors
-    /// If the kernel does not list its links or addresses.
+    /// Updates this host's networks from the `received` notifications, without dumping all entries. Returns `None` if
+    /// anything other than local containers has changed; then call [`OverlayTables::update`].
     pub fn update_local(
         &mut self,
         received: &Received,
@@ -195,10 +189,12 @@ impl OverlayTables {
         Ok(Some(networks))
     }
 
-    /// Writes the hosts that may send VXLAN packets again, if any rule of the firewall has changed: ADD and `cnm
-    /// repair` create deleted rules without hosts. Returns one sentence for each change that the kernel has refused.
+    /// Rewrites the hosts that may send VXLAN packets if any firewall rule has changed: when ADD or `cnm repair`
+    /// restores deleted rules, their set of hosts is empty. Returns an error message for each change that the kernel
+    /// has refused.
     ///
-    /// A subscription to the changes would slow down kube-proxy, because the kernel then describes each of its rules.
+    /// This function polls. A subscription to nftables events would slow down kube-proxy, because the kernel would then
+    /// send a notification for each of its rules.
     pub fn restore_senders(&mut self) -> Vec<String> {
         if self.senders.is_empty() {
             return Vec::new();
@@ -219,11 +215,8 @@ impl OverlayTables {
         errors.map(|error| error.to_string()).collect()
     }
 
-    /// Changes only the entries for changed endpoints of other hosts, without a look at the others.
-    /// Returns one sentence for each change that the kernel has refused.
-    ///
-    /// # Errors
-    /// If the kernel does not answer.
+    /// Changes only the entries for changed endpoints of other hosts, without reading the tables. Returns one error
+    /// message for each change that the kernel has refused.
     pub fn update_endpoints(
         &mut self,
         endpoints: &EndpointChanges,
@@ -231,8 +224,8 @@ impl OverlayTables {
     ) -> Result<Vec<String>, KernelError> {
         let mut changes = Vec::new();
         for ((vni, mac), previous) in endpoints {
-            // A network of another control plane, or one whose devices are being created or deleted. The next update
-            // sees it.
+            // Skip a network of another control plane, and a network whose devices are being created or deleted. The
+            // next full update handles it.
             let Some(&devices) = self.devices.get(vni) else { continue };
             let current = remote.get(vni).and_then(|network| network.endpoints.get(mac));
             let [old, new]: [Vec<_>; 2] = [previous.as_ref(), current].map(|endpoint| {

@@ -18,10 +18,7 @@ const NTF_EXT_LEARNED: u32 = 0x10;
 /// The offset of `ndm_state` in `struct ndmsg`.
 const NDM_STATE_OFFSET: usize = 8;
 
-/// Subscribes to what can matter to an overlay.
-///
-/// # Errors
-/// If no netlink socket can be opened.
+/// Subscribes to the changes of links, addresses and neighbours that can affect an overlay.
 pub fn watch_overlays() -> io::Result<Notifications> {
     let groups = [RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR];
     let socket = subscribe(NETLINK_ROUTE, &groups)?;
@@ -29,13 +26,13 @@ pub fn watch_overlays() -> io::Result<Notifications> {
     Ok(overlay_notifications(socket))
 }
 
-/// Selects the notifications of a socket that can matter to an overlay.
+/// Wraps a socket so that it yields only the notifications that can affect an overlay.
 pub(crate) fn overlay_notifications(socket: impl NotificationSocket) -> Notifications {
     Notifications::new(socket, is_relevant).with_urgent(has_new_address)
 }
 
-/// A socket filter that drops the notifications about entries for other hosts. The agent writes these itself, and must
-/// not be woken for them.
+/// Returns a socket filter that drops the notifications about entries for other hosts. The agent writes these itself,
+/// and must not be woken for them.
 fn without_remote_entries() -> [SockFilter; 7] {
     /// Offsets of `nlmsg_type` and of `ndm_flags`.
     const KIND: u32 = 4;
@@ -55,8 +52,8 @@ fn without_remote_entries() -> [SockFilter; 7] {
     ]
 }
 
-/// Whether a datagram has a notification that can concern an overlay. Those about the host's own ARP entries, which
-/// change every few seconds, do not.
+/// Whether a datagram has a notification that can concern an overlay. Notifications about the host's own ARP entries,
+/// which change every few seconds, do not.
 fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);

@@ -10,7 +10,7 @@ use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, Vxlan, network_group};
 use crate::host::is_tunnel_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
-/// The kernel's links, addresses and entries at one time.
+/// A snapshot of the kernel's links, addresses, and forwarding and neighbour entries.
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) links: Vec<Link>,
@@ -49,18 +49,19 @@ pub(super) struct Overlay<'a> {
     gateways: Vec<IpNet>,
 }
 
-/// The settings of a VXLAN device of cnm, if a control plane distributes the endpoints of its network.
+/// Returns the VXLAN settings of a link, if cnm has created it for a network whose endpoints a control plane
+/// distributes.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     Owner::network_of_alias(&device.alias)?;
-    // Networks without a control plane: if their configuration lists the hosts, the device learns, and if it lists the
-    // containers, the device floods nothing.
+    // Exclude the networks without a control plane. With a static list of hosts, the device has `learning`. With a
+    // static list of containers, it does not flood.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }
 
 impl Tables {
-    /// The overlays of this host whose endpoints a control plane distributes.
+    /// Returns the overlays of this host whose endpoints a control plane distributes.
     pub(super) fn overlays(&self) -> Vec<Overlay<'_>> {
         self.links.iter().filter_map(|device| self.overlay(device)).collect()
     }
@@ -74,7 +75,7 @@ impl Tables {
         let links: HashSet<u32> = members.clone().chain([bridge]).map(|link| link.index).collect();
         let entries = self.entries.iter().filter(|entry| links.contains(&entry.link)).collect();
 
-        // DEL first moves a link to another group. Such a container is not listed any more.
+        // DEL first moves a container's link to another link group, so containers that are being deleted are skipped.
         let containers = members.filter(|port| port.group == network_group(name));
         let ports =
             containers.map(|link| (link.index, Port { link, addresses: OwnerTag::addresses(&link.alias) })).collect();
@@ -104,7 +105,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// The hosts that receive broadcasts of this host.
+    /// Returns the tunnel addresses to which this host floods broadcasts.
     pub(super) fn broadcast_hosts(&self) -> Vec<IpAddr> {
         let hosts = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } => Some(vtep),
@@ -113,7 +114,7 @@ impl Overlay<'_> {
         hosts.collect()
     }
 
-    /// The ports with static entries, by MAC address: the containers of this host.
+    /// Returns the ports with static entries, by MAC address: the containers of this host.
     pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &Port<'_>)> {
         self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && !listed.is_own_address() => {
@@ -123,7 +124,7 @@ impl Overlay<'_> {
         })
     }
 
-    /// The containers and the gateway of this host. Neighbour entries without a port are ignored.
+    /// Returns the containers and the gateway of this host. Neighbour entries without a port are ignored.
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()
@@ -148,7 +149,8 @@ impl Overlay<'_> {
     }
 }
 
-/// The container id, and the container's name if the runtime has passed one, from an alias made by [`Owner::alias`].
+/// Returns the container id, and the container's name if the runtime has passed one, from an alias made by
+/// [`Owner::alias`].
 fn names_of(alias: &str) -> Vec<String> {
     let values =
         ["id: ", "name: "].into_iter().filter_map(|key| alias.split(", ").find_map(|field| field.strip_prefix(key)));

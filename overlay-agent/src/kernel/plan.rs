@@ -1,4 +1,4 @@
-//! Plans the changes of an overlay's tables.
+//! Plans the changes of an overlay's forwarding and neighbour tables.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ impl Overlay<'_> {
         self.entries.iter().map(|listed| (listed.entry.into(), *listed)).collect()
     }
 
-    /// Plans the changes after which the entries for other hosts are those of `remote`.
+    /// Plans the changes that make the kernel's entries for other hosts match `remote`.
     ///
     /// `previous_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps`
     /// selects stay even if they are not in `remote`.
@@ -46,12 +46,12 @@ impl Overlay<'_> {
         changes
     }
 
-    /// The entries for the other hosts and their endpoints, each with its link.
+    /// Returns the entries for the other hosts and their endpoints, each with its link.
     fn required_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
         let devices = self.devices();
         let mut required: Vec<(u32, Entry)> =
             remote.vteps.iter().map(|vtep| (devices.vxlan, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
-        // A MAC address that is on this host belongs to a container that has moved here. The other host may not know it
+        // Skip MAC addresses that are on this host: the container has moved here, and the other host may not know that
         // yet.
         let local = self.local_macs();
         for (mac, endpoint) in remote.endpoints.iter().filter(|(mac, _)| !local.contains(mac)) {
@@ -60,7 +60,7 @@ impl Overlay<'_> {
         required
     }
 
-    /// The MAC addresses with a static entry for the bridge, or for a port other than the VXLAN device.
+    /// Returns the MAC addresses with a static entry for the bridge, or for a port other than the VXLAN device.
     fn local_macs(&self) -> HashSet<Mac> {
         let macs = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && listed.link != self.device.index => Some(mac),
@@ -72,8 +72,8 @@ impl Overlay<'_> {
     /// Whether a control plane has created an entry for another host.
     ///
     /// The flag `extern_learn` is not enough. If ADD replaces such an entry by a static one for a container, the flag
-    /// stays, so the link is compared, too. And the kernel shows the flag of the first entry for broadcasts on all of
-    /// them, so `previous_hosts` is compared, too.
+    /// stays, so the link is compared, too. And the kernel shows the flag of the first broadcast entry on all broadcast
+    /// entries, so `previous_hosts` is compared, too.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
@@ -107,12 +107,12 @@ impl Overlay<'_> {
     }
 }
 
-/// The neighbour entry that ADD has created for an address.
+/// Returns the neighbour entry that ADD has created for an address.
 fn local_neighbour<'a>(ip: IpAddr, existing: &EntriesByKey<'a>) -> Option<&'a ListedEntry> {
     existing.get(&Key::Neighbour(ip)).copied().filter(|listed| listed.is_static() && !listed.is_external())
 }
 
-/// The entries for an endpoint of another host, each with its link: the VXLAN device, or the bridge.
+/// Returns the entries for an endpoint of another host, each with its link: the VXLAN device, or the bridge.
 pub(super) fn endpoint_entries(
     Devices { vxlan, bridge }: Devices,
     mac: Mac,
@@ -129,14 +129,14 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
     let is_used = match current.entry {
-        // Without a forwarding entry, it is stale state of a deleted container.
+        // A neighbour entry without a forwarding entry is stale state of a deleted container.
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
     if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
 }
 
-/// The tunnel address of the host to which an entry belongs.
+/// Returns the tunnel address of the host to which an entry belongs.
 fn host_of(entry: Entry, existing: &EntriesByKey<'_>) -> Option<IpAddr> {
     match entry {
         Entry::Tunnel { vtep, .. } => Some(vtep),

@@ -1,4 +1,4 @@
-//! Gives an overlay another tunnel address while the host does not have its own, for example after a new DHCP lease.
+//! Replaces an overlay's tunnel address while the host lacks that address, for example after a new DHCP lease.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,16 +16,15 @@ use crate::networks::Vni;
 /// The tunnel addresses that this process has replaced.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
-    /// The first address of each VXLAN device, by its index. The device gets it back when the host does.
+    /// The original tunnel address of each VXLAN device, by link index. It is restored when the host has that address
+    /// again.
     originals: BTreeMap<u32, IpAddr>,
 }
 
 impl TunnelAddresses {
-    /// Replaces lost tunnel addresses: by another one of the interface to which the device is bound, or else by
-    /// `host_address`. An address that the configuration has fixed stays.
-    ///
-    /// # Errors
-    /// If the kernel does not list its links or addresses.
+    /// Replaces each tunnel address that the host has lost. A device that is bound to an interface gets another address
+    /// of that interface, and any other device gets `host_address`. An address that the configuration sets is never
+    /// replaced.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,
@@ -58,7 +57,8 @@ impl TunnelAddresses {
     }
 }
 
-/// The first of the `original`, the current, and any other address that the device can use. `None` if there is none.
+/// Chooses a tunnel address that the host has: the `original` address, else the current address, else a replacement.
+/// Returns `None` if no address is usable.
 fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
     let is_present = |address: &IpAddr| addresses.iter().any(|(_, net)| net.addr() == *address);
     if let Some(address) = original.into_iter().chain([vxlan.local]).find(is_present) {

@@ -1,6 +1,6 @@
 //! The checksum of ICMP and TCP.
 
-/// The Internet checksum (RFC 1071) of an even number of bytes.
+/// Returns the Internet checksum (RFC 1071) of an even number of bytes.
 pub(crate) fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes.chunks_exact(2).map(|word| u16::from_be_bytes([word[0], word[1]]));
     let sum = words.fold(0_u16, |sum, word| {

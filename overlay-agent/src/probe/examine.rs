@@ -1,4 +1,4 @@
-//! Probes all other hosts for a request of the status, and describes what it finds.
+//! Probes all other hosts for a status request, and adds the results to the status.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +25,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The networks that use each tested VXLAN port.
 type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
-/// What is to be probed.
+/// The hosts and ports to probe for one status request.
 pub(crate) struct Plan {
     port: Port,
     /// The hosts that are pinged.
@@ -37,7 +37,7 @@ pub(crate) struct Plan {
 pub(crate) struct Results {
     round_trips: BTreeMap<IpAddr, Duration>,
     targets: Targets,
-    /// In the order of the targets.
+    /// The result of each port test, in the order of `targets`.
     ports: Vec<Option<TestedPort>>,
 }
 
@@ -87,8 +87,8 @@ impl Plan {
 }
 
 impl Results {
-    /// Adds the round-trip times and the ports to their hosts, and the problems that the agent has not noticed by
-    /// itself yet. Call it when the probes have just ended.
+    /// Adds the round-trip times and the tested ports to the hosts in `status`, and any problems that it does not list
+    /// yet. Call this right after the probes have ended.
     pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
         for host in &mut status.hosts {
             let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);
@@ -96,7 +96,8 @@ impl Results {
         }
 
         for ((PortTarget { agent, .. }, networks), tested) in self.targets.into_iter().zip(self.ports) {
-            // An agent that was stopped or got no CPU time has not answered, whether the port is open or not.
+            // Trust the result "closed" only if the other agent was running throughout. A stopped or starved agent does
+            // not answer on an open port either.
             let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
             for (vni, definition) in &networks {

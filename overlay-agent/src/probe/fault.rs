@@ -12,13 +12,13 @@ use crate::problem::{Problem, network_problem};
 pub(super) enum Fault {
     /// The host answers neither at its tunnel address nor in the overlay.
     Unreachable,
-    /// It answers, but not to packets for its VXLAN port.
+    /// The host answers, but not to packets for its VXLAN port.
     VxlanIsDropped,
-    /// Packets may have only this size.
+    /// The path MTU is only this many bytes, which is too small for the network.
     Mtu(usize),
 }
 
-/// The size of the largest packets of a network to a tunnel address, with all headers.
+/// Returns the size of the largest packets of a network to a tunnel address, with all headers.
 pub(super) fn packet_size(network: &LinkSettings, vtep: IpAddr) -> usize {
     (network.mtu + Vxlan::overhead(vtep)) as usize
 }
@@ -57,7 +57,7 @@ impl Fault {
     }
 }
 
-/// The advice to open the ports that the packets of a network need.
+/// Returns the advice to open the ports that the packets of a network need.
 fn open_ports(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
     if encrypted {
         format!(

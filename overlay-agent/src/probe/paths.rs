@@ -1,11 +1,11 @@
 //! Measures the paths to the other hosts of each overlay: whether packets arrive, how fast, and how large they may be.
 //!
-//! A router on the way drops or fragments large packets. Small ones still arrive, so without this check it looks like a
-//! problem of the application. And heartbeats of a host may arrive although its tunnel address is wrong, or a firewall
-//! drops VXLAN packets.
+//! A router on the way may drop or fragment large packets. Small packets still arrive, so without this check the fault
+//! looks like a problem of the application. And heartbeats of a host may arrive although its tunnel address is wrong,
+//! or a firewall drops VXLAN packets.
 //!
-//! A path that works costs a ping to the other host's gateway. It is inside of the overlay, so it needs only the VXLAN
-//! port, and no ICMP between the hosts.
+//! Checking a working path takes one ping to the other host's gateway. That ping travels inside the overlay, so it
+//! needs only the VXLAN port, and no ICMP on the underlay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -26,19 +26,20 @@ use crate::kernel::OverlayTables;
 use crate::networks::{LocalNetworks, Vni};
 use crate::problem::Problem;
 
-/// How often a path is measured. The time is random, so that the pings to hundreds of hosts are spread.
+/// How often a path is measured. The time is random, so that the pings to hundreds of hosts are not sent at once.
 const INTERVAL: Range<Duration> = Duration::from_secs(12)..Duration::from_secs(18);
-/// How long after a measurement without an answer the next one begins. The host may have joined a moment ago.
+/// The pause after a measurement that got no answer. It is short, because the host may have joined only a moment ago.
 const FAILURE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the MTU is measured again, because the routes can change.
 const MTU_INTERVAL: Duration = Duration::from_secs(600);
-/// How often the MTU is measured again if the packets are too large.
+/// How often the MTU is measured again if it was too small for the network.
 const TOO_LARGE_INTERVAL: Duration = Duration::from_secs(60);
-/// How many measurements run at once. Each has a raw socket, and the kernel looks at all of them for each reply.
+/// How many measurements run at once. Each measurement has a raw socket, and the kernel searches all raw sockets for
+/// each reply.
 const MAX_RUNNING: usize = 64;
-/// The round-trip time that the timeout assumes for a path that has never answered: that of a satellite link.
+/// The round-trip time that is assumed for a path that has never answered. It is typical of a satellite link.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(600);
-/// A longer round-trip time is measured three times, because a busy CPU may have delayed the reply.
+/// A round-trip time above this value is measured up to three times, because a busy CPU may have delayed the reply.
 const SHORT_ROUND_TRIP: Duration = Duration::from_millis(1);
 /// How many round-trip times of a path are kept.
 const SAMPLES: usize = 4;
@@ -81,7 +82,7 @@ struct PathState {
     /// Whether the host sends heartbeats. If not, the path is not measured.
     is_alive: bool,
     fault: Option<Fault>,
-    /// Whether the measurement before had the same fault.
+    /// Whether the previous measurement had the same fault.
     is_repeated: bool,
     /// The last round-trip times.
     round_trips: VecDeque<Duration>,
@@ -100,7 +101,7 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// Follows the hosts of the cluster.
+    /// Updates the list of paths to match the cluster's hosts. Unchanged paths keep their measurements.
     pub(crate) fn update(&mut self, local: &LocalNetworks, cluster: &Cluster, kernel: &OverlayTables) {
         let mut previous = std::mem::take(&mut self.paths);
         let members = cluster.members();
@@ -140,8 +141,8 @@ impl Paths {
         }
     }
 
-    /// Waits until a measurement has changed the problem of a path. Returns `false`
-    /// when none is running. Can be cancelled.
+    /// Waits until a measurement has changed the problem of a path. Returns `false` when no measurement is running.
+    /// Cancel safe.
     pub(crate) async fn changed(&mut self) -> bool {
         while let Some(Ok((path, measurement))) = self.running.join_next().await {
             self.started.remove(&path);
@@ -155,7 +156,8 @@ impl Paths {
         false
     }
 
-    /// The hosts to which packets are too large, or do not arrive. An unreachable host is reported as such.
+    /// Returns a problem for each path that drops packets or has too small an MTU. Hosts without heartbeats are
+    /// skipped, because they are reported as unreachable anyway.
     pub(crate) fn problems(&self, local: &LocalNetworks, members: &Members) -> Vec<Problem> {
         let paths = self.paths.iter().filter(|(path, _)| !members.is_unreachable(path.agent));
         let problems = paths.filter_map(|(path, state)| {
@@ -164,18 +166,19 @@ impl Paths {
         problems.collect()
     }
 
-    /// The addresses in the overlays of the host with this agent.
+    /// Returns the gateway addresses, in all overlays, of the host whose agent is at `agent`.
     pub(crate) fn gateways_of(&self, agent: SocketAddr) -> impl Iterator<Item = Destination> {
         self.paths.keys().filter(move |path| path.agent == agent).filter_map(|path| path.gateway)
     }
 
-    /// The longest recent round-trip time to the host with this agent, or to any host. Zero if none is known.
+    /// Returns the longest recent round-trip time to the host of `agent`, or to any host if that is `None`. Zero if no
+    /// time is known.
     pub(crate) fn longest_round_trip(&self, agent: Option<SocketAddr>) -> Duration {
         let selected = self.paths.iter().filter(|(path, _)| agent.is_none_or(|agent| path.agent == agent));
         selected.flat_map(|(_, state)| &state.round_trips).copied().max().unwrap_or_default()
     }
 
-    /// The shortest recent round-trip time to each tunnel address.
+    /// Returns the shortest recent round-trip time to each tunnel address.
     pub(crate) fn round_trips(&self) -> BTreeMap<IpAddr, Duration> {
         let mut shortest = BTreeMap::new();
         for (path, state) in &self.paths {
@@ -209,13 +212,13 @@ impl PathState {
         }
     }
 
-    /// The fault that is reported. Pings must have failed twice.
+    /// Returns the fault to report. A small MTU counts at once, lost pings only after two measurements in a row.
     fn confirmed_fault(&self) -> Option<Fault> {
         self.fault.filter(|fault| self.is_repeated || matches!(fault, Fault::Mtu(_)))
     }
 }
 
-/// Pings a host, in the overlay if possible. `timeout` is that of each ping.
+/// Measures a path by pings, inside the overlay if possible. `timeout` applies to each ping.
 async fn measure(
     sockets: Arc<dyn ProbeSockets>,
     path: Path,
@@ -251,7 +254,7 @@ async fn measure(
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
-/// The size of the largest packets that arrive, with all headers. `None` if the host does not answer.
+/// Returns the size of the largest packets that arrive, with all headers, or `None` if the host does not answer.
 async fn measure_mtu(
     sockets: &dyn ProbeSockets,
     Path { vtep, size, gateway, .. }: Path,
@@ -263,7 +266,7 @@ async fn measure_mtu(
     }
     let Some(gateway) = gateway else { return Ok(None) };
 
-    // In the overlay, the pings find dropped packets, but not fragmented ones.
+    // The underlay passes no pings, so measure inside the overlay. That detects dropped packets, but not fragmentation.
     let overhead = Vxlan::overhead(vtep) as usize;
     Ok(Pinger::open(sockets, gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
 }

@@ -12,20 +12,21 @@ use super::checksum::checksum;
 use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
 use super::{IPV4_HEADER, IPV6_HEADER};
 
-/// How often a request is sent, because requests and replies can be lost.
+/// How often an echo request is repeated, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
-/// How long a near host has to answer one of five requests.
+/// How long a nearby host has to answer. Five echo requests are sent in this time.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
 /// The length of an echo request without data.
 const ECHO_HEADER: usize = 8;
 
-/// Extends the timeout for a near host to one with this round-trip time. Queues on the way can multiply it.
+/// Extends a timeout for a distant host by three times its round-trip time, because queues on the way can multiply that
+/// time.
 pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duration {
     timeout + round_trip * 3
 }
 
-/// Sends ICMP echo requests to a host until it answers, and returns the round-trip time. `None` if it does not answer
-/// within `timeout`.
+/// Sends ICMP echo requests to a host until it answers, and returns the round-trip time. Returns `None` if it does not
+/// answer within `timeout`.
 ///
 /// The kernel repeats a lost ARP request only after a second. So with a shorter `timeout`, a host that is not in the
 /// ARP table may seem to be down.
@@ -36,8 +37,8 @@ pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Du
     Ok(Pinger::open(&KernelSockets, host.into(), timeout)?.echo(0).await)
 }
 
-/// Finds out how large packets to a host may be: up to `size` bytes with the IP header. `None` if it does not answer at
-/// all.
+/// Measures the path MTU to a host, up to `size` bytes including the IP header. Returns `None` if the host does not
+/// answer at all.
 ///
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
@@ -45,9 +46,10 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
     Ok(Pinger::open(&KernelSockets, host.into(), TIMEOUT)?.path_mtu(size).await)
 }
 
-/// Whether a host answers within `timeout`. Its `other` addresses are only pinged if it does not answer at once.
+/// Whether a host answers a ping within `timeout`. Its `fallbacks` are pinged only if `address` does not answer at
+/// once.
 ///
-/// Without the capability `CAP_NET_RAW`, it does not.
+/// Without the capability `CAP_NET_RAW`, the result is always `false`.
 pub(crate) async fn answers(
     sockets: Arc<dyn ProbeSockets>,
     address: IpAddr,
@@ -82,7 +84,8 @@ pub(crate) struct Pinger {
     address: IpAddr,
     /// How long a request is repeated.
     timeout: Duration,
-    /// Identifier and sequence number of the next request. Each raw socket receives the replies to all others, too.
+    /// Identifier and sequence number of the next request. The identifier is random, because a raw socket also receives
+    /// the replies to other sockets.
     number: u32,
 }
 
@@ -98,14 +101,15 @@ impl Pinger {
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
-    /// The round-trip time of echo requests of `size` bytes with the IP header. `None` without a reply.
+    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply.
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
         let address = self.address;
         let first = self.number;
         self.exchange(size, |packet| Some(reply_number(packet, address)?.wrapping_sub(first) as usize)).await
     }
 
-    /// Finds out how large packets may be: up to `size` bytes with the IP header. `None` if no size is answered.
+    /// Measures the path MTU by binary search, up to `size` bytes including the IP header. Returns `None` if the host
+    /// does not answer at all.
     pub(crate) async fn path_mtu(&mut self, size: usize) -> Option<usize> {
         loop {
             if self.echo(size).await.is_some() {
@@ -119,15 +123,16 @@ impl Pinger {
                 let middle = largest.midpoint(too_large);
                 if self.echo(middle).await.is_some() { largest = middle } else { too_large = middle }
             }
-            // If this size arrives now, the host was disconnected for a moment.
+            // Confirm the limit. If the larger size arrives now, the host was only disconnected for a moment, so search
+            // again.
             if self.echo(too_large).await.is_none() {
                 return Some(largest);
             }
         }
     }
 
-    /// Repeats a request until a packet answers one, and returns the time since that request. `answered` says which
-    /// request a packet answers, counted from 0.
+    /// Repeats an echo request until a reply arrives, and returns the round-trip time. `answered` maps a received
+    /// packet to the index of the request that it answers.
     async fn exchange(&mut self, size: usize, answered: impl Fn(&[u8]) -> Option<usize>) -> Option<Duration> {
         self.socket.connect(SocketAddr::new(self.address, 0)).await.ok()?;
 
@@ -136,14 +141,14 @@ impl Pinger {
         while !remaining.is_zero() {
             let request = self.next_request(size);
             sent.push(Instant::now());
-            // Ignore errors: the packet is too large for the interface, or a router has refused a previous one.
+            // Ignore errors: the packet is too large for the interface, or a router has refused a previous packet.
             let _ = self.socket.send(&request).await;
 
             let reply = async {
                 // The rest of a longer packet is not needed.
                 let mut packet = [0; 128];
                 loop {
-                    // The kernel reports each error of a request once.
+                    // Ignore errors: the kernel reports each ICMP error only once, so this loop does not spin.
                     let Ok((length, _)) = self.socket.receive(&mut packet).await else { continue };
                     if let Some(time) = answered(&packet[..length]).and_then(|request| sent.get(request)) {
                         return time.elapsed();
@@ -166,7 +171,8 @@ impl Pinger {
         let mut request = [[kind, 0, 0, 0], self.number.to_be_bytes()].concat();
         self.number = self.number.wrapping_add(1);
 
-        // The kernel replaces the checksum of ICMPv6. Zeros do not change it.
+        // For ICMPv6, the kernel replaces the checksum. The zero padding that is added below does not change the
+        // checksum.
         let sum = checksum(&request);
         request[2..4].copy_from_slice(&sum);
         request.resize(size.saturating_sub(self.ip_header()).max(ECHO_HEADER), 0);
@@ -178,7 +184,7 @@ impl Pinger {
     }
 }
 
-/// Identifier and sequence number of an echo reply. `None` for other packets.
+/// Returns the identifier and sequence number of an echo reply, or `None` for other packets.
 fn reply_number(packet: &[u8], host: IpAddr) -> Option<u32> {
     /// `ICMP_ECHOREPLY` and `ICMPV6_ECHO_REPLY`.
     const REPLY4: u8 = 0;

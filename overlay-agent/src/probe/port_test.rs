@@ -1,8 +1,8 @@
-//! Tests whether UDP packets reach a port of another host and the same port of this one, and how large they may be.
+//! Tests whether UDP packets reach a port of another host and the same port of this host, and how large they may be.
 //!
 //! The port belongs to the kernel's VXLAN socket, or to nothing. So both agents read the probes from a raw socket,
-//! which gets a copy of what has passed the firewall. It slows down all UDP packets, so it is open only during a test,
-//! which one agent requests from the other by an encrypted message. No ICMP is needed.
+//! which gets a copy of what has passed the firewall. A raw socket slows down all UDP packets, so it is open only
+//! during a test, which one agent requests from the other by an encrypted message. No ICMP is needed.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,17 +25,18 @@ use crate::transport::Port;
 
 /// How long a test may take. `cnm` waits for five seconds.
 const TEST_TIME: Duration = Duration::from_millis(3500);
-/// How long a port may need for its first response.
+/// How long to wait for the first response before a port counts as closed.
 const OPEN_TIME: Duration = Duration::from_millis(2500);
-/// How often a probe is repeated, at most.
+/// The pause before an unanswered probe is repeated.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// How many probes must be lost until a port counts as closed. With fewer, this process has had too little CPU time.
 const MIN_PROBES: usize = 10;
-/// How many sizes are tried at once.
+/// How many packet sizes are tried in one round of the MTU search.
 const SIZES: u16 = 8;
 /// The size of the first probe.
 const MIN_SIZE: u16 = 80;
-/// The size of the probe that follows larger ones, and shows that the other agent answers. IPv6 needs 69 bytes.
+/// The size of the small probe that ends each round, and shows that the other agent still answers. A probe over IPv6
+/// needs at least 69 bytes.
 const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 /// The largest MTU that is tried.
 pub(crate) const MAX_MTU: u16 = 9216;
@@ -57,7 +58,7 @@ pub(crate) struct PortTarget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Probe {
     test: u64,
-    /// The position of the tested port among all of the test.
+    /// The index of the tested port among the targets of the test.
     target: u16,
     /// The size of the probe with its IP header.
     size: u16,
@@ -65,7 +66,7 @@ struct Probe {
 }
 
 impl Probe {
-    /// The UDP payload. It begins like a VXLAN packet without a VNI, which VXLAN devices drop.
+    /// Returns the UDP payload. It begins like a VXLAN packet without a VNI, which VXLAN devices drop.
     fn encode(self) -> Vec<u8> {
         let [target, size] = [self.target, self.size].map(u16::to_be_bytes);
         [&[0; VXLAN_HEADER][..], &self.test.to_be_bytes(), &target, &size, &[self.is_response.into()]].concat()
@@ -89,7 +90,7 @@ struct Listener {
 }
 
 impl Listener {
-    /// Opens one for each address family that the host has.
+    /// Opens a listener for each address family that the host has.
     fn open_all(sockets: &dyn ProbeSockets, test: u64) -> Vec<Self> {
         let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
         opened
@@ -161,8 +162,8 @@ async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
     }
 }
 
-/// Tests ports, each with the address of the agent on its host. A port has no result if this process lacks the
-/// capability `CAP_NET_RAW`, or CPU time.
+/// Tests all `targets` at once, and returns the results in the same order. A result is `None` if this process lacks the
+/// capability `CAP_NET_RAW`, or got too little CPU time.
 pub(crate) async fn test(sockets: &dyn ProbeSockets, port: &Port, targets: &[PortTarget]) -> Vec<Option<TestedPort>> {
     if targets.is_empty() {
         return Vec::new();
@@ -180,7 +181,7 @@ pub(crate) async fn test(sockets: &dyn ProbeSockets, port: &Port, targets: &[Por
                 if probe.is_response
                     && let Some(sender) = senders.get(usize::from(probe.target))
                 {
-                    // Fails if the test of this port has ended.
+                    // Ignore the error: the test of this port has ended already.
                     let _ = sender.send(probe.size);
                 }
             }
@@ -211,7 +212,7 @@ const fn closed(address: SocketAddr) -> TestedPort {
     TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None }
 }
 
-/// The way to one port.
+/// The test of one port on another host.
 struct Path {
     socket: Box<dyn ProbeSocket>,
     address: SocketAddr,
@@ -221,7 +222,7 @@ struct Path {
 }
 
 impl Path {
-    /// Tests the port. `agent` is that of its host.
+    /// Tests whether the port is open, and measures the path MTU. `agent` is the address of the other host's agent.
     async fn test(mut self, port: &Port, agent: SocketAddr) -> Option<TestedPort> {
         let start = Instant::now();
         let address = self.address;
@@ -229,7 +230,7 @@ impl Path {
             return Some(closed(address));
         }
 
-        // The size tells the responses apart, so that one to an earlier probe does not shorten the time.
+        // Each probe has a different size, so that a response can be matched with its probe for the round-trip time.
         let mut sent = Vec::new();
         let (smallest, round_trip) = loop {
             if start.elapsed() > OPEN_TIME {
@@ -261,8 +262,8 @@ impl Path {
         }
     }
 
-    /// Sends probes of ascending sizes, then one of [`CONTROL_SIZE`]. Returns the sizes of the responses that arrive
-    /// within `pause`, up to that to the largest probe.
+    /// Sends probes of the ascending `sizes`, then a probe of [`CONTROL_SIZE`]. Returns the sizes that were answered
+    /// within `pause`. Stops waiting as soon as the largest probe is answered.
     async fn send_round(&mut self, sizes: &[u16], pause: Duration) -> Vec<u16> {
         for &size in sizes.iter().chain(&[CONTROL_SIZE]) {
             self.send(size).await;
@@ -279,14 +280,15 @@ impl Path {
         answered
     }
 
-    /// Searches the size of the largest packet that arrives without fragmentation. `arrived` is one that does. `pause`
-    /// is how long a response may take.
+    /// Searches for the size of the largest packet that arrives without fragmentation. `arrived` is a size that is
+    /// known to arrive. `pause` is how long a response may take.
     async fn find_mtu(&mut self, mut arrived: u16, pause: Duration) -> Option<u16> {
         self.socket.forbid_fragments(self.address.ip()).ok()?;
         let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
         arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
 
-        // Each round also tries the next size. Only its repeated loss ends the search, so other losses do no harm.
+        // Each round also tries `arrived + 1`. Only the repeated loss of that size ends the search, so random losses do
+        // not distort the result.
         let mut upper = limit;
         let mut losses = 0;
         while arrived < limit && losses < MAX_LOSSES {
@@ -302,7 +304,7 @@ impl Path {
                     arrived = size;
                     losses = 0;
                 }
-                // Without any response, the other agent may only be slow.
+                // Count a loss only if the control probe was answered. Otherwise, the other agent may just be slow.
                 None => losses += usize::from(answered.contains(&CONTROL_SIZE)),
             }
         }

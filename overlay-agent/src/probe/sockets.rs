@@ -1,4 +1,4 @@
-//! The sockets of the probes.
+//! The sockets for pings and port tests, as traits that the simulation can replace.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -42,7 +42,7 @@ impl From<IpAddr> for Destination {
     }
 }
 
-/// Opens the sockets of the probes: in the kernel, or in the simulation. Raw ones need the capability `CAP_NET_RAW`.
+/// Opens the sockets of the probes: in the kernel, or in the simulation. Raw sockets need the capability `CAP_NET_RAW`.
 pub(crate) trait ProbeSockets: Send + Sync {
     /// Opens a raw ICMP socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
     fn open_icmp(&self, destination: Destination) -> io::Result<Box<dyn ProbeSocket>>;
@@ -55,19 +55,19 @@ pub(crate) trait ProbeSockets: Send + Sync {
 /// A socket for probes.
 #[async_trait]
 pub(crate) trait ProbeSocket: Send + Sync {
-    /// Selects the only peer, and discards the packets that have arrived. Fails if there is no route.
+    /// Connects the socket to a peer, and discards the packets that have arrived so far. Fails if there is no route.
     async fn connect(&self, to: SocketAddr) -> io::Result<()>;
     /// Sends a packet to the peer.
     async fn send(&self, packet: &[u8]) -> io::Result<()>;
-    /// Waits for a packet. Raw IPv4 sockets receive the IP header, too. Can be cancelled.
+    /// Waits for a packet. Raw IPv4 sockets receive the IP header, too. Cancel safe.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
     /// Makes the kernel and routers drop packets to a host that are too large, instead of fragmenting them.
     fn forbid_fragments(&self, host: IpAddr) -> io::Result<()>;
-    /// The MTU of the route to the peer, if that has an IPv4 address.
+    /// Returns the MTU of the route to the peer, if the peer has an IPv4 address.
     fn route_mtu(&self) -> Option<u16>;
 }
 
-/// The sockets of the kernel.
+/// Opens real sockets in the kernel.
 pub(crate) struct KernelSockets;
 
 impl ProbeSockets for KernelSockets {
@@ -96,7 +96,8 @@ impl ProbeSockets for KernelSockets {
     }
 }
 
-/// Passes a socket to tokio, which has no type for raw ones. Its UDP socket calls the same send(2) and recv(2).
+/// Registers a socket with tokio as a `UdpSocket`. tokio has no type for raw sockets, but `UdpSocket` calls the same
+/// send(2) and recv(2).
 fn register(socket: Socket) -> io::Result<Box<dyn ProbeSocket>> {
     Ok(Box::new(UdpSocket::from_std(socket.into())?))
 }

@@ -9,9 +9,11 @@ use super::statistics::Rejection;
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
 /// The largest payload of a datagram.
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
-/// The oldest version of the datagrams that this program can read and write. The first datagram to a host has it.
+/// The oldest version of the datagrams that this program can read and write. The first datagram to a host uses this
+/// version.
 pub(super) const OLDEST_VERSION: u8 = 1;
-/// The newest one. Two processes use the newest version that both know (see `Hello`).
+/// The newest version of the datagrams that this program can read and write. Two processes use the newest version that
+/// both know (see `Hello`).
 pub(super) const NEWEST_VERSION: u8 = 1;
 const NONCE: usize = 24;
 const TAG: usize = 16;
@@ -19,7 +21,7 @@ const TAG: usize = 16;
 /// Length of a key in bytes.
 pub(crate) const KEY_SIZE: usize = 32;
 
-/// The keys of the cluster. The first one encrypts, all of them decrypt.
+/// The keys of the cluster. The first key encrypts, all of them decrypt.
 #[derive(Clone)]
 pub(crate) struct Keys(Vec<[u8; KEY_SIZE]>);
 
@@ -29,17 +31,17 @@ impl Keys {
         Self(keys.to_vec())
     }
 
-    /// A key that everybody knows, for `insecure = true`. It detects damaged datagrams, but not attackers.
+    /// Returns a key that everybody knows, for `insecure = true`. It detects damaged datagrams, but not attackers.
     pub(crate) fn insecure() -> Self {
         Self::new(&[[0; KEY_SIZE]])
     }
 
-    /// Whether each of the `other` keys is one of these.
+    /// Whether every key in `other` is also in `self`.
     pub(super) fn contains_all(&self, other: &Self) -> bool {
         other.0.iter().all(|key| self.0.contains(key))
     }
 
-    /// Encrypts a datagram of a version.
+    /// Encrypts a header and a payload into a datagram with the format `version`.
     pub(super) fn seal(&self, version: u8, header: &Header, payload: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE] = rand::random();
         let text = [&header.encode(), payload].concat();
@@ -79,7 +81,7 @@ pub(super) struct Header {
     pub(super) counter: u64,
     /// For which chitchat instance the message is: 0 for the hosts, otherwise the VNI of a network.
     pub(super) instance: u32,
-    /// Which part of the message the payload is.
+    /// The index of this datagram among the parts of its message.
     pub(super) part: u8,
     /// Number of parts of the message. Their datagrams have successive numbers. 0 if the datagram has no message.
     pub(super) parts: u8,

@@ -1,6 +1,7 @@
-//! What two processes exchange before their first message: the payload of a datagram without a message.
+//! The handshake that two agents exchange before their first gossip message. It is the payload of a datagram with
+//! `parts == 0`.
 //!
-//! Agents of 1d1cf5d send no payload there, and ignore it.
+//! COMPAT(0.1.0-beta): that version sends such datagrams without a payload, and ignores a received payload.
 
 use std::net::SocketAddr;
 
@@ -8,15 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use super::datagram::{NEWEST_VERSION, OLDEST_VERSION};
 
-/// The introduction of a process.
+/// The handshake by which an agent process introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// The newest version of the datagrams that it can read.
+    /// The newest version of the datagrams that the sender can read.
     pub(super) version: u8,
-    /// Where it expects datagrams. If they arrive from another address, the host is behind NAT.
+    /// The sender's advertised address. If its datagrams arrive from another address, the sender is behind NAT.
     pub(super) address: SocketAddr,
-    /// From where the datagrams of the receiver arrive, if any has. Otherwise, a host behind NAT would not know that it
-    /// is.
+    /// The source address with which the receiver's datagrams arrive at the sender, if any have. From this, a host
+    /// learns that it is behind NAT.
     #[serde(default)]
     pub(super) seen: Option<SocketAddr>,
 }
@@ -34,7 +35,7 @@ impl Hello {
         serde_json::from_slice(payload).ok()
     }
 
-    /// The newest version of the datagrams that both processes can read.
+    /// Returns the newest version of the datagrams that both processes can read.
     pub(super) fn common_version(&self) -> u8 {
         self.version.clamp(OLDEST_VERSION, NEWEST_VERSION)
     }

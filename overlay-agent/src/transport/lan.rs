@@ -32,7 +32,7 @@ pub(crate) struct Conditions {
     pub(crate) duplication: f64,
 }
 
-/// The network. Its clones are the same one.
+/// The simulated network. Clones share its state.
 #[derive(Clone)]
 pub(crate) struct Lan(Arc<Mutex<LanState>>);
 
@@ -67,7 +67,7 @@ pub(crate) struct Interface {
 }
 
 impl Lan {
-    /// Creates a network whose accidents follow from a seed.
+    /// Creates a network whose losses, delays and duplicates follow from a seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(LanState {
             rng: SmallRng::seed_from_u64(seed),
@@ -87,7 +87,7 @@ impl Lan {
         self.interface_with_tunnel(address, None)
     }
 
-    /// The interface of a host with WireGuard. Behind NAT, `address` is that of the router.
+    /// Returns the interface of a host with WireGuard. Behind NAT, `address` is the router's address.
     pub(crate) fn interface_with_tunnel(&self, address: SocketAddr, tunnel: Option<SocketAddr>) -> Interface {
         let inbox = Arc::<Inbox>::default();
         for address in tunnel.into_iter().chain([address]) {
@@ -117,7 +117,7 @@ impl Lan {
         self.state().stalled.insert(host, until);
     }
 
-    /// The first time from `time` on at which the agent of a host is not stalled.
+    /// Returns the first time from `time` on at which the agent of a host is not stalled.
     pub(crate) fn when_running(&self, host: IpAddr, time: Instant) -> Instant {
         self.state().stalled.get(&host).map_or(time, |until| time.max(*until))
     }
@@ -166,7 +166,7 @@ impl Inbox {
         self.added.notify_one();
     }
 
-    /// Waits for a packet. Like a socket, it truncates one that does not fit. Can be cancelled.
+    /// Waits for a packet. Like a socket, it truncates one that does not fit. Cancel safe.
     pub(crate) async fn receive(&self, buffer: &mut [u8]) -> (usize, SocketAddr) {
         loop {
             match self.take_arrived() {

@@ -1,8 +1,8 @@
 //! Sends and receives the messages of all chitchat instances, encrypted, over one UDP port.
 //!
 //! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver.
-//! If the receiver's number is wrong, the receiver refuses the datagram, and answers with an empty one, which has the
-//! right number. So recorded datagrams cannot be sent to a later process again, and no clock is needed.
+//! If the receiver's number is wrong, the receiver refuses the datagram, and answers with an empty datagram, which has
+//! the right number. So recorded datagrams cannot be replayed to a later process, and no clock is needed.
 
 mod datagram;
 mod hello;
@@ -37,13 +37,13 @@ use session::Session;
 pub(crate) use sockets::{Datagrams, Sockets};
 pub(crate) use statistics::{Rejection, Statistics};
 
-/// How many received messages wait for a chitchat instance. If there are more, they are dropped.
+/// How many received messages may wait for a chitchat instance. Further messages are dropped.
 const MAX_WAITING_MESSAGES: usize = 256;
 
-/// The size limit of decompressed messages, in bytes. Those of chitchat are a little shorter.
+/// The size limit of decompressed messages, in bytes. chitchat's messages are a little shorter.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// The instance of the messages that ask a host to take part in a port test. No VNI has this number.
+/// The instance number of the messages that ask a host to take part in a port test. No VNI has this number.
 const PORT_TEST: u32 = u32::MAX - 7;
 
 /// A received message, decoded and as bytes.
@@ -71,7 +71,7 @@ enum Outgoing {
 }
 
 impl Port {
-    /// Starts a task that sends and receives. `address` is where other hosts reach this one.
+    /// Starts the task that sends and receives datagrams. `address` is this host's advertised address.
     pub(crate) fn start(datagrams: impl Datagrams, address: SocketAddr, keys: Keys) -> io::Result<Self> {
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let port = Self {
@@ -109,9 +109,9 @@ impl Port {
         Instance { port: self.clone(), instance }
     }
 
-    /// Sends a message of an instance that chitchat has not made itself.
+    /// Sends an encoded message to an instance on another host, bypassing the local chitchat.
     pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
-        // Fails only if the port is closed, which `Instance` reports.
+        // Ignore the error: it means that the port is closed, which `Instance` reports.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
@@ -120,18 +120,19 @@ impl Port {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
 
-    /// The numbers of the port tests that other hosts request.
+    /// Subscribes to the numbers of the port tests that other hosts request.
     pub(crate) fn port_tests(&self) -> broadcast::Receiver<u64> {
         self.port_tests.subscribe()
     }
 
-    /// Makes another process answer with an empty datagram.
+    /// Sends a handshake to another agent, whose answer proves that it has a valid key.
     pub(crate) fn greet(&self, to: SocketAddr) {
-        // Fails only if the port is closed, which `Instance` reports.
+        // Ignore the error: it means that the port is closed, which `Instance` reports.
         let _ = self.outbox.send(Outgoing::Greeting(to));
     }
 
-    /// What has been sent, received and refused until now. Nothing is sent or received as long as the result exists.
+    /// Locks the counters of sent, received and refused datagrams. Sending and receiving are blocked until the guard is
+    /// dropped.
     pub(crate) fn statistics(&self) -> MutexGuard<'_, Statistics> {
         lock(&self.statistics)
     }
@@ -198,8 +199,8 @@ struct Worker<D> {
     /// Number of the last datagram that was sent.
     counter: u64,
     peers: HashMap<SocketAddr, Peer>,
-    /// The received datagrams, by the session of their sender. Never removed, so that none can be replayed while this
-    /// process runs.
+    /// The replay window of each sender, by its session number. Entries are never removed, so that no datagram can be
+    /// replayed while this process runs.
     sessions: HashMap<u64, Session>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
@@ -209,12 +210,13 @@ struct Worker<D> {
     decompressor: Decompressor<'static>,
 }
 
-/// Another process, by its address.
+/// What this process knows about the agent process at another address.
 #[derive(Default)]
 struct Peer {
-    /// 0 if it is not known yet.
+    /// The peer's session number, or 0 if it is not known yet.
     session: u64,
-    /// The version of the datagrams to it. 0 until it has introduced itself: then the oldest one.
+    /// The datagram version to use for the peer. Until its handshake arrives, this is 0, which selects the oldest
+    /// version.
     version: u8,
     /// The last message of each instance, which is sent when the session is known.
     waiting: BTreeMap<u32, Vec<u8>>,
@@ -271,9 +273,10 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
-    /// Sends a datagram without a message, by which another process learns the session of this one.
+    /// Sends a handshake, from which the receiver learns this process's session number. `session` is the receiver's
+    /// number, or 0.
     async fn send_empty(&mut self, to: SocketAddr, session: u64) {
-        // The address of a process that has not sent anything yet is only known from others.
+        // Report the receiver's address as seen only if a datagram has really come from there.
         let seen = if session == 0 { None } else { Some(to) };
         let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
@@ -340,7 +343,7 @@ impl<D: Datagrams> Worker<D> {
         let message = self.decompressor.decompress(message, MAX_MESSAGE_BYTES).map_err(|_| Rejection::Malformed)?;
         if instance == PORT_TEST {
             let test = message.try_into().map_err(|_| Rejection::Malformed)?;
-            // Fails only if nothing answers port tests.
+            // Ignore the error: it only means that no task answers port tests.
             let _ = self.port_tests.send(u64::from_be_bytes(test));
             return Ok(());
         }

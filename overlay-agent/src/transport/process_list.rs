@@ -1,19 +1,19 @@
 //! Limits the number of agent processes that chitchat knows.
 //!
-//! Most of its messages contain a list of all processes that ran lately. If the list exceeds one message, chitchat
-//! panics.
+//! Most of chitchat's messages contain a list of all processes that ran lately. If the list exceeds one message,
+//! chitchat panics.
 
 use std::collections::HashSet;
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
-/// How long the list may be, in bytes. A message has 65,507, and needs some for changes.
+/// The maximum size of the process list, in bytes. A message holds 65,507 bytes, and needs room for changes, too.
 const MAX_LIST_BYTES: usize = 60_000;
-/// Heartbeat and versions of a process in the list.
+/// The size of the heartbeat and versions of a process in the list.
 const DIGEST: usize = 3 * 8;
-/// Magic number and protocol version of a message.
+/// The size of the magic number and protocol version of a message.
 const PREFIX: usize = 3;
-/// Types of messages with a list: SYN and SYN-ACK.
+/// The types of the chitchat messages that contain a process list: SYN and SYN-ACK.
 const WITH_LIST: [u8; 2] = [0, 1];
 
 /// The processes that a chitchat instance knows.
@@ -24,7 +24,7 @@ pub(super) struct ProcessList {
 }
 
 impl ProcessList {
-    /// Reads the list in a message that the instance sends.
+    /// Replaces the known processes by the list in an outgoing message, if it has a list.
     pub(super) fn replace(&mut self, message: &[u8]) {
         if let Some(processes) = parse(message) {
             self.size = processes.iter().map(size).sum();
@@ -32,7 +32,8 @@ impl ProcessList {
         }
     }
 
-    /// Adds the list in a message that the instance would receive. Returns `false` if the list would be too long.
+    /// Adds the processes that an incoming message lists. Returns `false`, and adds nothing, if the list would become
+    /// too long.
     #[must_use]
     pub(super) fn add(&mut self, message: &[u8]) -> bool {
         let mut new = parse(message).unwrap_or_default();
@@ -47,12 +48,12 @@ impl ProcessList {
     }
 }
 
-/// The bytes that a process takes in the list.
+/// Returns the bytes that a process takes in the list.
 fn size(process: &ChitchatId) -> usize {
     process.serialized_len() + DIGEST
 }
 
-/// Parses the list of processes in a message. `None` if the message has none.
+/// Parses the list of processes in a message. Returns `None` if the message has none.
 fn parse(message: &[u8]) -> Option<Vec<ChitchatId>> {
     let (kind, mut rest) = message.get(PREFIX..)?.split_first()?;
     if !WITH_LIST.contains(kind) {
@@ -74,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// A SYN message with a list of these processes.
+    /// Returns a SYN message with a list of these processes.
     fn message(processes: std::ops::Range<u16>) -> Vec<u8> {
         let address = SocketAddr::from(([0x2001, 0xdb8, 0x1111, 0x2222, 0x3333, 0x4444, 0x5555, 0x6666], 4794));
         let mut bytes = vec![0x53, 0xb0, 0, 0];

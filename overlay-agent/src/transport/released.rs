@@ -1,7 +1,7 @@
 //! Datagrams of the released version 1d1cf5d, which every later version must understand.
 //!
-//! `released-1d1cf5d.txt` has those that the host 192.0.2.1 sent to another one, while both connected their first
-//! container.
+//! `released-1d1cf5d.txt` has the datagrams that the host 192.0.2.1 sent to another host, while both connected their
+//! first container.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use zstd::bulk::Decompressor;
 use super::session::Session;
 use super::{Keys, MAX_MESSAGE_BYTES};
 
-/// The values that the host has sent, by the chitchat instance.
+/// Returns the values that the host has sent, by the chitchat instance.
 pub(crate) fn values() -> Vec<(u32, String)> {
     let keys = Keys::new(&[std::array::from_fn(|byte| u8::try_from(byte).unwrap())]);
     let mut sessions: HashMap<u64, Session> = HashMap::new();

@@ -1,9 +1,9 @@
-//! Detects repeated datagrams of another process, and joins the parts of its messages.
+//! Detects replayed datagrams of another agent process, and reassembles its messages from their parts.
 
 use super::datagram::Header;
 use super::statistics::Rejection;
 
-/// The datagrams that this process has received from another one.
+/// The replay window and the partly received message of one other agent process.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// The highest datagram number that has arrived.

@@ -1,4 +1,4 @@
-//! The UDP sockets of the agent: one for the address of the host, and one for its address in the tunnels.
+//! The UDP sockets of the agent: one for the host's underlay address, and one for its WireGuard address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::host::is_tunnel_address;
 
-/// How long the previous sockets of this process may use the port. When the agent takes another address, their tasks
-/// end a moment later.
+/// How long to retry binding a port that is in use. When the main loop restarts, its previous sockets are closed a
+/// moment later.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
@@ -20,14 +20,14 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) trait Datagrams: Send + Sync + 'static {
     /// Sends a datagram.
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
-    /// Waits for a datagram, and returns its length and its sender. Can be cancelled.
+    /// Waits for a datagram, and returns its length and its sender. Cancel safe.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 }
 
-/// The sockets. Each datagram is sent by that which has a route to the receiver.
+/// The agent's UDP sockets. Datagrams to a WireGuard address use `tunnel`, and all other datagrams use `outside`.
 pub(crate) struct Sockets {
     outside: UdpSocket,
-    /// `None`: this host has no tunnels.
+    /// The socket on the WireGuard address. `None` if this host has no WireGuard.
     tunnel: Option<UdpSocket>,
 }
 
@@ -52,8 +52,8 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
         }
     };
 
-    // A host that joins receives the states of many hosts at once. Ignore errors: without CAP_NET_ADMIN, chitchat
-    // repeats what the default buffer could not hold.
+    // Enlarge the receive buffer, because a host that joins receives the states of many hosts at once. Ignore errors:
+    // without CAP_NET_ADMIN, chitchat repeats what the default buffer could not hold.
     let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));
     Ok(socket)
 }

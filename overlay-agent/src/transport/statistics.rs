@@ -1,4 +1,4 @@
-//! Counts what was sent, received and refused.
+//! Counts the sent, received and refused datagrams, and records their senders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,18 +12,18 @@ const MAX_SENDERS: usize = 1000;
 /// Why a datagram was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rejection {
-    /// It is too short, too long, or damaged.
+    /// The datagram is too short, too long, or damaged.
     Malformed,
-    /// It has a version that this program does not know.
+    /// The datagram has a version that this program does not know.
     OtherVersion,
-    /// It cannot be decrypted with any of this host's keys.
+    /// The datagram cannot be decrypted with any of this host's keys.
     WrongKey,
-    /// It is for another session. That is normal for the first datagram after a start. Otherwise it may be a recorded
-    /// datagram that an attacker has sent again.
+    /// The datagram is for another session. That is normal for the first datagram after a start. Otherwise it may be a
+    /// recorded datagram that an attacker has sent again.
     Unconfirmed,
-    /// It has arrived before, or is much older than the newest one.
+    /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// It names more agent processes than fit into a message.
+    /// The message lists more agent processes than fit into a message.
     TooManyProcesses,
 }
 
@@ -38,9 +38,10 @@ pub(crate) struct Statistics {
     pub(crate) rejected: BTreeMap<Rejection, u64>,
     /// When a datagram of each sender was last refused, and why. Only the first thousand senders are listed.
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
-    /// The hosts of which datagrams have arrived from another address than their own, with that address.
+    /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
-    /// The other addresses than its own from which datagrams of this host arrive. Empty unless it is behind NAT.
+    /// The source addresses that other hosts see instead of this host's own address. Empty unless this host is behind
+    /// NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
     /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is
     /// still valid.

@@ -19,7 +19,7 @@ const OVERHEAD: u32 = 40 + 8 + 32;
 /// The smallest MTU with which a link can have IPv6 addresses.
 const MIN_MTU: u32 = 1280;
 
-/// The device, and how it is configured.
+/// The WireGuard device, with the address and the endpoint that it must have.
 pub(super) struct Device {
     linux: Linux,
     wireguard: WireGuard,
@@ -28,8 +28,8 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Creates the device if it does not exist. `address` is that in the tunnels, and `endpoint` that which other hosts
-    /// reach.
+    /// Creates the WireGuard device if it does not exist. `address` is the host's address inside the tunnels, and
+    /// `endpoint` the underlay address and port of the device.
     pub(super) fn open(address: Ipv6Addr, endpoint: SocketAddr) -> Result<Self, KernelError> {
         let mut linux = Linux::open(None)?;
         let spec = LinkSpec::new(NAME, LinkKind::Other("wireguard".to_owned()));
@@ -48,13 +48,13 @@ impl Device {
         Ok(Self { linux, wireguard: WireGuard::open()?, address, endpoint })
     }
 
-    /// The address and the UDP port at which other hosts reach the device.
+    /// Returns the address and the UDP port at which other hosts reach the device.
     pub(super) const fn endpoint(&self) -> SocketAddr {
         self.endpoint
     }
 
-    /// Restores what is missing, and returns the public key and the peers. A device that was down has lost its address
-    /// and its routes.
+    /// Restores the device's key, port, routing rules, MTU and address, and returns the public key and the peers. A
+    /// device that was down has lost its address and its routes.
     pub(super) fn restore(&mut self) -> Result<(PublicKey, BTreeMap<PublicKey, Peer>), KernelError> {
         let mut settings = self.wireguard.read(NAME)?;
         if settings.public_key.is_none() || settings.port != self.endpoint.port() {
@@ -69,8 +69,8 @@ impl Device {
         let name = LinkName::Name(NAME.to_owned());
         let link = self.linux.link(Netns::Host, &name)?.unwrap_or_default();
         // Only this host and the other hosts may send packets into the tunnels, and only to each other. Otherwise this
-        // host would forward forged VXLAN packets of containers and of its LAN, and the receiver would take them for
-        // its own.
+        // host would forward forged VXLAN packets of containers and of its LAN, and the receiver would trust them as
+        // this host's packets.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
         if let Some(mtu) = self.mtu()?
@@ -83,7 +83,7 @@ impl Device {
         }
 
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
-        // The host may have had another id.
+        // Delete the WireGuard addresses that belong to an earlier id of this host.
         let old = addresses.iter().filter(|net| **net != self.address && is_tunnel_address(net.addr()));
         changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::new(*net, true))));
         if !addresses.contains(&self.address) {
@@ -96,8 +96,8 @@ impl Device {
         Ok((public_key, settings.peers))
     }
 
-    /// The MTU: that of the interface with this host's address, minus the headers of WireGuard. `None` if the host has
-    /// no interface to others at the moment.
+    /// Returns the MTU for the WireGuard device: the underlay interface's MTU minus WireGuard's headers, or `None` if
+    /// the host has no underlay interface at the moment.
     fn mtu(&mut self) -> Result<Option<u32>, KernelError> {
         let addresses = self.linux.all_addresses(Netns::Host)?;
         let index = addresses.iter().find(|(_, net)| net.addr() == self.endpoint.ip()).map(|(index, _)| *index);
@@ -105,7 +105,8 @@ impl Device {
             Some(index) => self.linux.link(Netns::Host, &LinkName::Index(index))?,
             None => None,
         };
-        // Packets do not leave by lo, which has the address if the host has several uplinks.
+        // A host with several uplinks may have its address on lo. Packets do not leave by lo, so use the default
+        // route's link.
         let link = match link.filter(|link| link.name != "lo") {
             None => self.linux.default_link(Netns::Host)?,
             link => link,
@@ -113,7 +114,7 @@ impl Device {
         Ok(link.map(|Link { mtu, .. }| mtu.saturating_sub(OVERHEAD).max(MIN_MTU)))
     }
 
-    /// Enables IPv6 on the device, if the host has disabled it for new ones.
+    /// Enables IPv6 on the device, if the host has disabled it for new devices.
     fn enable_ipv6(&mut self) -> Result<(), KernelError> {
         let key = format!("net/ipv6/conf/{NAME}/disable_ipv6");
         match self.linux.sysctl(Netns::Host, &key)?.as_deref() {
@@ -122,15 +123,16 @@ impl Device {
         }
     }
 
-    /// Sends a packet to each connected peer, by which it learns a new address of this host.
+    /// Sends a packet to each peer that has a keepalive, so that the peer learns this host's current address. Switching
+    /// the keepalive off and on triggers the packet.
     pub(super) fn greet(&mut self, peers: &BTreeMap<PublicKey, Peer>) -> Result<(), KernelError> {
         let connected: Vec<(PublicKey, u16)> = peers.iter().map(|(key, peer)| (*key, peer.keepalive)).collect();
         self.set_keepalive(connected.iter().map(|(key, _)| (*key, 0)))?;
         self.set_keepalive(connected)
     }
 
-    /// Changes peers. One that gets another address is contacted at once: the kernel sends a packet when the keepalive
-    /// is switched on.
+    /// Changes peers. A peer that gets another address is contacted at once: the kernel sends a packet when the
+    /// keepalive is switched on.
     pub(super) fn change_peers(
         &mut self,
         mut changes: Vec<(PublicKey, PeerChange)>,

@@ -9,20 +9,20 @@ use wireguard::PublicKey;
 use super::key::Fingerprint;
 use crate::host::HostId;
 
-/// How another host reaches this one through WireGuard. Part of the replicated state.
+/// A host's WireGuard settings, which it advertises by gossip so that other hosts can connect to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tunnel {
-    /// The public key of its device.
+    /// The public key of the host's WireGuard device.
     pub(crate) public_key: PublicKey,
-    /// Its own address, and the UDP port of the device. Behind NAT, others may reach it at another one.
+    /// The host's underlay address and WireGuard port. If the host is behind NAT, other hosts see a different endpoint.
     pub(crate) endpoint: SocketAddr,
-    /// The keys of the cluster that it has.
+    /// The fingerprints of the cluster keys that the host has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// From where packets of the hosts behind NAT arrive. Only seeds advertise it, so that the state does not grow with
-    /// the square of the hosts.
+    /// The public endpoints from which the packets of hosts behind NAT arrive. Only seeds advertise them, so that the
+    /// state does not grow with the square of the hosts.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
-    /// The host through which it reaches hosts without a direct connection.
+    /// The relay through which the host reaches peers that it cannot connect to directly.
     #[serde(default)]
     pub(crate) relay: Option<HostId>,
 }
@@ -31,12 +31,12 @@ pub(crate) struct Tunnel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
-    /// What it advertises.
+    /// The WireGuard settings that the host advertises.
     pub(crate) tunnel: Tunnel,
-    /// Whether it is behind NAT.
+    /// Whether the host is behind NAT.
     pub(crate) is_behind_nat: bool,
-    /// Its address in `seeds`, if NAT translates that to its own one, as in most clouds.
+    /// The host's public address in `seeds`, if NAT translates it to a private address, as in most clouds.
     pub(crate) public_address: Option<IpAddr>,
-    /// Whether it has an encrypted network in common with this host.
+    /// Whether the other host has an encrypted network in common with this host.
     pub(crate) has_traffic: bool,
 }

@@ -4,13 +4,13 @@ use sha2::{Digest, Sha256};
 
 use crate::transport::KEY_SIZE;
 
-/// Names a key of the cluster without revealing it.
+/// Identifies a key of the cluster without revealing it.
 pub(crate) type Fingerprint = u64;
 
 /// The preshared keys of WireGuard that belong to the keys of the cluster, in the same order.
 ///
-/// A host can only connect with one of them. So a machine with a stolen key is disconnected when the cluster's key is
-/// rotated.
+/// A host can only connect with one of these keys. So a machine with a stolen key is disconnected when the cluster's
+/// key is rotated.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
@@ -22,7 +22,7 @@ pub(super) enum KeyOrder {
 }
 
 impl PresharedKeys {
-    /// Derives them from the keys of the cluster.
+    /// Derives the preshared keys from the keys of the cluster.
     pub(crate) fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
         let derived = keys.iter().map(|key| {
             let [a, b, c, d, e, f, g, h, ..] = derive("cnm cluster key, fingerprint", key);
@@ -31,12 +31,12 @@ impl PresharedKeys {
         Self(derived.collect())
     }
 
-    /// Whether there is none, because everybody may change the overlays (`insecure = true`).
+    /// Whether there is no key, because the configuration has `insecure = true`.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Names the keys for other hosts.
+    /// Returns the fingerprints by which this host advertises which keys it has.
     pub(super) fn fingerprints(&self) -> Vec<Fingerprint> {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }

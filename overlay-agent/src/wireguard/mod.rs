@@ -2,10 +2,10 @@
 //!
 //! [`Tunnels`] creates the device `cnmwg`, which has an address of its own, and a peer for each other host. The VXLAN
 //! devices of encrypted networks use this address. The hosts learn the public keys of each other from the replicated
-//! state of the cluster, so no other key is needed than that of the cluster.
+//! state of the cluster, so the administrator only has to distribute the cluster's key.
 //!
-//! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. It has the private key;
-//! no file does.
+//! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. The private key is stored
+//! only in the device, and in no file.
 
 mod device;
 mod host;
@@ -36,7 +36,7 @@ pub(crate) struct Tunnels {
 impl Tunnels {
     /// Creates the device, unless a previous process has done it, and sends its peers the address of this host.
     ///
-    /// `outside` is the address of this host, and `port` the UDP port of the agent. The device has the next port.
+    /// `outside` is the address of this host, and `port` the UDP port of the agent. The device listens on `port + 1`.
     pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {
         let mut device = Device::open(tunnel_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
         let (_, peers) = device.restore()?;
@@ -44,8 +44,8 @@ impl Tunnels {
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })
     }
 
-    /// Restores what the device has lost, and makes its peers equal to the other hosts. Returns what they must know
-    /// about this one.
+    /// Restores the device's settings, and makes its peers match `hosts`. Returns the WireGuard settings that this host
+    /// must advertise.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],

@@ -1,5 +1,4 @@
-//! Decides how this host connects with each other one: with which key, at which address, and whether through a third
-//! host.
+//! Plans the WireGuard peer for each other host: its preshared key, its endpoint, and whether a third host must relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -14,18 +13,18 @@ use crate::host::{HostId, tunnel_address};
 
 /// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
-/// How often each address is tried until two hosts behind NAT use a relay. Their routers let the packets of the other
-/// side pass only after the first attempt of their own.
+/// How often each endpoint is tried before two hosts behind NAT use a relay. A NAT router passes the other side's
+/// packets only after its own host has sent some.
 const ROUNDS: usize = 2;
 /// Without a new handshake for this time, WireGuard closes a connection (`REJECT_AFTER_TIME`).
 const SESSION_TIMEOUT: Duration = Duration::from_secs(180);
-/// How often a packet keeps a connection open, in seconds. Routers with NAT forget idle ones after 30 seconds or more.
+/// WireGuard's persistent keepalive, in seconds. NAT routers forget idle connections after 30 seconds or more.
 const KEEPALIVE: u16 = 25;
 
-/// This host.
+/// What the planner needs to know about this host.
 pub(super) struct OwnHost<'a> {
     pub(super) id: HostId,
-    /// The address and the UDP port of its device.
+    /// The address and the UDP port of this host's WireGuard device.
     pub(super) endpoint: SocketAddr,
     pub(super) is_behind_nat: bool,
     pub(super) keys: &'a PresharedKeys,
@@ -39,7 +38,7 @@ pub(super) enum UnknownPeers {
     Remove,
 }
 
-/// What is known about the connections with other hosts.
+/// Plans the changes of the WireGuard peers, and remembers which endpoints it has tried.
 #[derive(Default)]
 pub(super) struct Planner {
     attempts: BTreeMap<HostId, Attempt>,
@@ -48,11 +47,11 @@ pub(super) struct Planner {
 /// The attempts to connect with a host that does not answer.
 #[derive(Clone)]
 struct Attempt {
-    /// The addresses at which it may answer.
+    /// The addresses at which the host may answer.
     endpoints: Vec<SocketAddr>,
-    /// How many of them were tried.
+    /// How many attempts were made. They cycle through `endpoints`.
     count: usize,
-    /// When the last one was written.
+    /// When the last attempt began.
     time: Option<Duration>,
 }
 
@@ -60,7 +59,7 @@ struct Attempt {
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) changes: Vec<(PublicKey, PeerChange)>,
-    /// The host through which this one reaches hosts without a direct connection.
+    /// The relay through which this host reaches peers that it cannot connect to directly.
     pub(super) relay: Option<HostId>,
 }
 
@@ -112,8 +111,8 @@ impl Planner {
         plan
     }
 
-    /// The address to write for a host: its first one if it is new or has another one now, and the next one if it does
-    /// not answer. `None`: WireGuard knows from where the host has last sent.
+    /// Chooses the endpoint to set for a peer: the first candidate if the host is new or has moved, and the next
+    /// candidate if it does not answer. Returns `None` keeps the endpoint that WireGuard has.
     fn choose_endpoint(
         &mut self,
         this: &OwnHost<'_>,
@@ -126,7 +125,8 @@ impl Planner {
         let first = Attempt { endpoints: endpoints.clone(), count: 0, time: None };
         let attempt = self.attempts.entry(host.id).or_insert_with(|| first.clone());
         let has_changed = attempt.endpoints != endpoints;
-        // A host behind NAT that has moved has sent WireGuard its new address.
+        // Start over if the host has moved or is connected. A connected host behind NAT needs no new endpoint, because
+        // WireGuard learns it from the host's packets.
         if has_changed || is_connected(peer) {
             *attempt = first;
         }
@@ -146,11 +146,9 @@ impl Planner {
         Some(chosen)
     }
 
-    /// The host through which this one reaches another one: both are behind NAT, and no address of the other one has
-    /// answered.
+    /// Returns the relay for `host`, if both hosts are behind NAT and none of its endpoints has answered.
     ///
-    /// Both sides must choose the same host. So it is one of the seeds that observe both, and of these the one with the
-    /// lowest id.
+    /// Both sides must choose the same relay, so it is the seed with the lowest id that observes both hosts.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -174,7 +172,7 @@ const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
     host.has_traffic || host.is_behind_nat || this.is_behind_nat
 }
 
-/// Removes what a peer has already. `None` if nothing is left.
+/// Removes the settings that the peer already has from a change. Returns `None` if nothing is left to change.
 fn without(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
     let Some(peer) = peer else { return Some(change) };
     change.preshared_key = change.preshared_key.filter(|key| *key != peer.preshared_key);
@@ -187,8 +185,8 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// The addresses at which a host may answer: its public one, where seeds observe it, if it is behind NAT, then its own
-/// one, for hosts in the same network.
+/// Returns the endpoints to try for a host, in this order: its public address in `seeds`, the endpoints that seeds
+/// observe if it is behind NAT, and its own address, which works within its LAN.
 fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);
@@ -204,7 +202,8 @@ fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec
     endpoints
 }
 
-/// From where packets of the hosts behind NAT arrive, for those that cannot ask it.
+/// Returns the public endpoints of the connected hosts behind NAT. Other hosts behind NAT need them to connect
+/// directly.
 pub(super) fn observed(hosts: &[TunnelHost], peers: &BTreeMap<PublicKey, Peer>) -> BTreeMap<HostId, SocketAddr> {
     let endpoints = hosts.iter().filter(|host| host.is_behind_nat).filter_map(|host| {
         let peer = peers.get(&host.tunnel.public_key).filter(|peer| is_connected(Some(peer)))?;
@@ -213,7 +212,7 @@ pub(super) fn observed(hosts: &[TunnelHost], peers: &BTreeMap<PublicKey, Peer>) 
     endpoints.collect()
 }
 
-/// Whether another host needs this one as relay.
+/// Whether another host needs this host as a relay.
 pub(super) fn is_relay(own_id: HostId, hosts: &[TunnelHost]) -> bool {
     hosts.iter().any(|host| host.tunnel.relay == Some(own_id))
 }

@@ -7,7 +7,7 @@ use crate::wireguard::Tunnel;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A host on the Internet, or behind NAT. Its public key and its addresses end with its id.
+/// Returns a host on the Internet, or behind NAT. Its public key and its addresses end with its id.
 fn host(id: u8, is_behind_nat: bool) -> TunnelHost {
     let ip = if is_behind_nat { [192, 168, 1, 2] } else { [192, 0, 2, id] };
     let tunnel = Tunnel {
@@ -70,7 +70,7 @@ impl Simulation {
         self.peers.get_mut(&host.tunnel.public_key).unwrap()
     }
 
-    /// The addresses of an unreachable host that are tried in this time.
+    /// Returns the addresses of an unreachable host that are tried in this time.
     fn tried(&mut self, hosts: &[TunnelHost], of: &TunnelHost, seconds: u32) -> Vec<String> {
         let mut tried = vec![];
         for _ in 0..seconds {
@@ -150,7 +150,7 @@ fn two_hosts_behind_nat_without_a_direct_connection_use_the_same_seed() {
     let (one, two) = (host(1, true), host(2, true));
     let heard = BTreeMap::from([(1, "203.0.113.1:1000".parse().unwrap()), (2, "203.0.113.2:2000".parse().unwrap())]);
     let mut seeds = [host(7, false), host(8, false), host(9, false)];
-    // The first one does not hear both.
+    // The first seed does not observe both hosts.
     seeds[0].tunnel.observed = BTreeMap::from([(1, "203.0.113.1:1000".parse().unwrap())]);
     seeds[1].tunnel.observed.clone_from(&heard);
     seeds[2].tunnel.observed.clone_from(&heard);

@@ -6,7 +6,7 @@ use cnm_tests::cluster::{Cluster, Family, Plan};
 use cnm_tests::{AddResult, Conf, Host, Running, Sandbox, eventually};
 use serde_json::json;
 
-/// The configuration of the network, for all hosts.
+/// Returns the configuration of the network, for all hosts.
 fn conf() -> Conf {
     Conf::new("vxlan-overlay", "web").with("vni", 94).subnet("10.94.0.0/16").with_nat()
 }

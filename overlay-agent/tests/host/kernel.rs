@@ -18,7 +18,7 @@ use crate::overlay::{Overlay, VNI, exchange, mac_of, remote};
 /// Notifications of one change arrive faster.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// The overlay on a host with the tunnel address 192.0.2.7.
+/// Returns the overlay on a host with the tunnel address 192.0.2.7.
 fn overlay(host: &Host) -> Overlay<'_> {
     host.run("ip address add 192.0.2.7/24 dev lo");
     // Otherwise the state of addresses changes two seconds later.

@@ -1,4 +1,4 @@
-//! Creates an overlay in a network namespace with `ip` and `bridge`, like that of the plugin `vxlan-overlay`.
+//! Creates an overlay in a network namespace with `ip` and `bridge`, as the plugin `vxlan-overlay` would.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -79,7 +79,7 @@ impl<'a> Overlay<'a> {
         self.host.enter(|| kernel.update_local(received, &remote)).expect("the kernel can be read")
     }
 
-    /// How long it takes to write one new endpoint.
+    /// Returns how long it takes to write one new endpoint.
     pub(crate) fn time_of_update(&mut self, remote: &BTreeMap<Vni, RemoteNetwork>, mac: Mac) -> Duration {
         let (kernel, earlier) = (&mut self.kernel, BTreeMap::from([((VNI, mac), None)]));
         self.host.enter(|| {
@@ -125,7 +125,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Creates the firewall rules as ADD does. `devices` are those of FRR's underlay, if it is the control plane.
+    /// Creates the firewall rules as ADD does. `devices` are the underlay devices if FRR is the control plane.
     pub(crate) fn install_firewall(&self, devices: &[&str]) {
         let control_plane = if devices.is_empty() { ControlPlane::OverlayAgent } else { ControlPlane::Evpn };
         let devices = devices.iter().map(|device| (*device).to_owned()).collect();
@@ -136,7 +136,7 @@ impl<'a> Overlay<'a> {
         });
     }
 
-    /// The entries that a control plane has written, sorted.
+    /// Returns the entries that a control plane has written, sorted.
     pub(crate) fn external(&self) -> Vec<String> {
         let lines = self.host.run("bridge fdb show") + &self.host.run("ip neigh show dev ov94");
         let mut lines: Vec<String> =
@@ -169,7 +169,7 @@ fn set_alias(link: &str, alias: &str) {
     std::fs::write(format!("/sys/class/net/{link}/ifalias"), alias).expect("the link exists");
 }
 
-/// The MAC address of the endpoint or gateway with this address.
+/// Returns the MAC address of the endpoint or gateway with this address.
 pub(crate) fn mac_of(address: IpAddr) -> Mac {
     let bytes = match address {
         IpAddr::V4(address) => address.octets(),
@@ -200,7 +200,7 @@ pub(crate) fn exchange(hosts: &mut [Overlay<'_>]) {
     }
 }
 
-/// What other hosts have: (tunnel address, addresses of an endpoint).
+/// Returns what other hosts have: (tunnel address, addresses of an endpoint).
 pub(crate) fn remote(endpoints: &[(&str, &[&str])]) -> RemoteNetwork {
     let mut network = RemoteNetwork::default();
     for (vtep, addresses) in endpoints {

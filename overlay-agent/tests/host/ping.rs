@@ -1,4 +1,4 @@
-//! Whether a host answers although its agent is silent.
+//! Tests of the pings that show whether a host without heartbeats is still up.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -16,9 +16,10 @@ use crate::status;
 
 /// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
-/// How long near hosts need to take out a drained container, and to finish the handshakes that have begun.
+/// How long nearby hosts need to stop sending connections to a drained container, and to finish the TCP handshakes that
+/// have begun.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
-/// The longest wait for that. `cnm drain` gives up after five seconds.
+/// The longest delay of the response to `cnm drain`, which gives up after five seconds.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(4);
 
 impl Agent<'_> {
@@ -29,7 +30,7 @@ impl Agent<'_> {
         }
     }
 
-    /// Answers a request that has arrived at a time, or keeps it until other hosts have answered.
+    /// Answers a request, or queues it until other hosts have answered. `since` is when the request arrived.
     pub(super) async fn respond(&mut self, pending: PendingRequest, since: Instant) {
         let members = self.cluster.members();
         let response = match &pending.request {
@@ -52,7 +53,8 @@ impl Agent<'_> {
                 self.cluster.define_network(network.clone());
                 if let Some(check) = self.last_status.take_if(|check| check.vni == network.vni) {
                     self.cluster.claim_in_advance(&check);
-                    // `cnm network rm` ends the claim by deleting its file.
+                    // Write the claim's file at once, because `cnm network rm` releases the claim by deleting that
+                    // file.
                     self.state.save_claims(&self.cluster);
                     self.state.save_admission(&check, self.cluster.host_subnets(check.vni).as_ref());
                 }
@@ -85,7 +87,8 @@ impl Agent<'_> {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
 
-    /// Probes the other hosts for a request of the status, in another task: waiting here would stop all other work.
+    /// Probes the other hosts for a status request. The probes run in another task, so that they do not block the main
+    /// loop.
     fn examine(&mut self, pending: PendingRequest) {
         let mut plan = examine::Plan::new(self.cluster.members());
         if matches!(pending.request, Request::Examine {}) {
@@ -95,7 +98,7 @@ impl Agent<'_> {
         self.process.examinations.spawn(async move { (pending, results.await) });
     }
 
-    /// Responds with the status as it is after the probes.
+    /// Answers a status request with the current status and the results of its probes.
     pub(super) fn report(&self, pending: PendingRequest, results: examine::Results) {
         let members = self.cluster.members();
         let mut status = status::collect(members, &self.process.config.name, &self.dataplane.local, self.problems());
@@ -104,7 +107,7 @@ impl Agent<'_> {
         pending.respond(Response::Status(status));
     }
 
-    /// Leaves the cluster, and responds when the other hosts know it.
+    /// Leaves the cluster, and responds after the other hosts have had time to learn of it.
     fn leave(&mut self, pending: PendingRequest) {
         let names: Vec<&str> = self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
         if !names.is_empty() {
@@ -135,8 +138,8 @@ impl Agent<'_> {
         admission
     }
 
-    /// Takes over the networks with `ingress` whose containers are older than this agent's state. Returns whether there
-    /// were any.
+    /// Claims host subnets in the `ingress` networks whose containers were connected before the agent's first start.
+    /// Returns whether there were any such networks.
     pub(super) fn adopt_ingress_networks(&mut self) -> bool {
         if !self.cluster.is_published() {
             return false;
@@ -154,11 +157,11 @@ impl Agent<'_> {
 
     /// Prepares this host for the containers of an accepted network.
     fn prepare(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
-        // The next ADD may come when the agent does not run.
+        // Save the decision, because the next ADD may come while the agent is not running.
         self.state.save_claims(&self.cluster);
         self.state.save_admission(check, host_subnets);
 
-        // The container's ports are published next.
+        // Subscribe to port changes now, because `portmap` publishes the container's ports next.
         if check.ingress
             && let Err(error) = self.dataplane.ingress.watch()
         {

@@ -24,11 +24,11 @@ use crate::networks::Vni;
 use crate::notifications::{NotificationSocket, Notifications};
 use crate::transport::lan::Inbox;
 
-/// The kernel of a host. Its clones are the same one.
+/// The kernel of a simulated host. Clones share its state.
 #[derive(Debug, Clone)]
 pub(in crate::agent) struct Kernel(Arc<Mutex<KernelState>>);
 
-/// What a kernel has.
+/// The state of a simulated kernel.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct KernelState {
     host: usize,
@@ -183,7 +183,7 @@ impl Kernel {
         state.firewall_generation += 1;
     }
 
-    /// The entries and the senders of a network.
+    /// Returns the entries and the senders of a network.
     pub(super) fn remote_tables(&self, vni: Vni) -> RemoteTables {
         let overlay = &self.state().overlays[&vni];
         let entries = overlay.entries.values().filter(|listed| listed.is_external()).map(|listed| listed.entry);
@@ -205,18 +205,18 @@ impl Kernel {
 }
 
 impl KernelState {
-    /// The tunnel address of this host.
+    /// Returns the tunnel address of this host.
     pub(super) fn vtep(&self) -> IpAddr {
         self.second_address.unwrap_or_else(|| address(self.host))
     }
 
-    /// The network of a bridge, or of one of its ports.
+    /// Returns the network of a bridge, or of one of its ports.
     pub(super) fn network_of(&self, link: u32) -> Option<Vni> {
         let has_link = |overlay: &Overlay| overlay.links().any(|other| other.index == link);
         self.overlays.iter().find(|(_, overlay)| has_link(overlay)).map(|(vni, _)| *vni)
     }
 
-    /// Whether this host can send packets to the gateway of another host in a network, and accepts those from it.
+    /// Whether this host can send packets to the gateway of another host in a network, and accepts packets from it.
     pub(super) fn exchanges_with(&self, vni: Vni, host: usize, vtep: IpAddr) -> bool {
         let tunnel = Entry::Tunnel { mac: mac_of(gateway(vni, host)), vtep };
         if self.drops_vxlan {
@@ -283,12 +283,12 @@ impl Overlay {
     }
 }
 
-/// A netlink message.
+/// Returns a netlink message.
 fn message(kind: u16, payload: &[u8]) -> Vec<u8> {
     [&(16 + payload.len() as u32).to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], payload].concat()
 }
 
-/// The notification about a static entry.
+/// Returns the notification about a static entry.
 fn entry_message(kind: u16, link: u32, entry: Entry, origin: Origin) -> Vec<u8> {
     const NTF_EXT_LEARNED: u8 = 0x10;
     let is_external = matches!(origin, Origin::ControlPlane);

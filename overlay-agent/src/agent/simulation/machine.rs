@@ -29,7 +29,7 @@ use crate::probe::sockets::ProbeSockets;
 use crate::problem::Problem;
 use crate::transport::lan::Lan;
 
-/// One of the hosts.
+/// A simulated host, as its agent sees it.
 pub(super) struct SimulatedMachine {
     pub(super) host: usize,
     pub(super) lan: Lan,

@@ -36,7 +36,8 @@ use names::Names;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// Runs a test with hosts whose agents have just been started. `seed` selects the accidents of the network.
+/// Runs a test with hosts whose agents have just been started. `seed` determines which packets are lost, delayed or
+/// duplicated.
 pub(super) fn simulate(seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
@@ -48,7 +49,7 @@ pub(super) fn simulate(seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simu
     });
 }
 
-/// The address of the host with a number.
+/// Returns the address of the host with a number.
 pub(super) fn address(host: usize) -> IpAddr {
     IpAddr::from([192, 0, 2, u8::try_from(host + 1).unwrap()])
 }
@@ -89,7 +90,7 @@ impl Simulation {
         }
     }
 
-    /// The directory in which the agent of a host saves its state.
+    /// Returns the directory in which the agent of a host saves its state.
     pub(super) fn state_directory(&self, host: usize) -> PathBuf {
         self.directory.path().join(format!("host{host}"))
     }
@@ -101,7 +102,7 @@ impl Simulation {
         path
     }
 
-    /// Starts the agent of a host. One that runs is killed, and a host that is switched off is switched on.
+    /// Starts the agent of a host. A running agent is killed, and a host that is switched off is switched on.
     pub(super) async fn start(&mut self, host: usize) {
         self.kill(host).await;
         self.kernels[host].state().is_on = true;
@@ -190,22 +191,22 @@ impl Simulation {
         self.agents[&host].client.send(request).await.unwrap()
     }
 
-    /// What `cnm overlay` shows on a host.
+    /// Returns what `cnm overlay` shows on a host.
     pub(super) async fn status(&self, host: usize) -> Status {
         status_of(self.ask(host, Request::Status {}).await)
     }
 
-    /// What the agent of a host reports to `cnm status`.
+    /// Returns what the agent of a host reports to `cnm status`.
     pub(super) async fn examine(&self, host: usize) -> Status {
         status_of(self.ask(host, Request::Examine {}).await)
     }
 
-    /// What the agent has written on a host about the other hosts of a network.
+    /// Returns what the agent has written on a host about the other hosts of a network.
     pub(super) fn tables(&self, host: usize, vni: Vni) -> RemoteTables {
         RemoteTables { names: self.names[host].of(&network_name(vni)), ..self.kernels[host].remote_tables(vni) }
     }
 
-    /// What [`Simulation::tables`] should be.
+    /// Returns what [`Simulation::tables`] should be.
     fn expected_tables(&self, host: usize, vni: Vni) -> RemoteTables {
         let mut expected = RemoteTables::default();
         for (_, kernel) in self.kernels.iter().enumerate().filter(|(other, _)| *other != host) {

@@ -13,7 +13,7 @@ use crate::names::NameFiles;
 /// The host, the id and the address of each container on another host.
 type Lines = HashSet<(IpAddr, String, IpAddr)>;
 
-/// The lines of each network. Its clones are the same files.
+/// The lines of each network. Clones share the same files.
 #[derive(Clone, Default)]
 pub(super) struct Names(Rc<RefCell<BTreeMap<String, Lines>>>);
 

@@ -44,7 +44,7 @@ impl Sockets {
         Box::new(Socket { sockets: self.clone(), protocol, peer: OnceLock::new(), inbox: Arc::default() })
     }
 
-    /// The host that receives a packet of a size to its address, or to its gateway behind a bridge.
+    /// Returns the host that receives a packet of a size to its address, or to its gateway behind a bridge.
     fn route(&self, to: IpAddr, bridge: Option<u32>, mut size: usize) -> Option<usize> {
         let IpAddr::V4(ip) = to else { return None };
         let host = usize::from(ip.octets()[if bridge.is_some() { 2 } else { 3 }]).checked_sub(1)?;

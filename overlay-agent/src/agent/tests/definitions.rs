@@ -49,7 +49,7 @@ pub(super) async fn check_and_resolve_conflicts(simulation: &Simulation) {
 
         let mut found = Vec::new();
         for host in hosts.clone().filter(|host| !ports.contains_key(host)) {
-            // It does not bind a host that has removed it.
+            // The cluster's definition is not binding for a host that has removed the network.
             found.push(find(simulation, host, number).await.0);
         }
         found.dedup();
@@ -86,7 +86,7 @@ async fn find(simulation: &Simulation, host: usize, number: u8) -> (Option<Overl
     }
 }
 
-/// A number in the definition with which a host has a network.
+/// Returns a number in the definition with which a host has a network.
 fn own(simulation: &Simulation, host: usize, number: u8, key: &str) -> Option<u64> {
     let saved: Value = serde_json::from_slice(&fs::read(claim_file(simulation, host, number)).ok()?).unwrap();
     saved["own"]["claim"]["network"][key].as_u64()

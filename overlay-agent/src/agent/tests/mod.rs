@@ -39,7 +39,7 @@ fn disconnect(simulation: &Simulation, host: usize, number: u8) {
     simulation.kernels[host].disconnect(VNI, container_address(VNI, host, number));
 }
 
-/// What `cnm status` makes a problem of: those of the agent, and the hosts that are not alive.
+/// Returns the problems that `cnm status` shows: the agent's problems, and the hosts that are not alive.
 fn problems(status: &Status) -> Vec<String> {
     let absent = status.hosts.iter().filter(|host| !host.alive);
     let absent = absent.map(|host| format!("{} is {}", host.name, if host.down { "down" } else { "unreachable" }));

@@ -23,7 +23,7 @@ fn both_kinds_of_probe_report_a_closed_port_alike() {
         assert_eq!(simulation.status(0).await.problems, examined.problems);
         assert_eq!(simulation.examine(0).await.problems, examined.problems);
 
-        // A late heartbeat does not hide it.
+        // A late heartbeat does not hide the problem.
         simulation.stall(1, SECOND * 3);
         sleep(SECOND * 2).await;
         assert_eq!(problems(&simulation.status(0).await), [msg]);
@@ -42,7 +42,7 @@ fn both_kinds_of_probe_report_a_small_mtu_alike() {
         let what = "packets to host1 may have 1347 bytes, but those of the network have up to 1500";
         assert_eq!(problems(&examined), [format!("network network7 (VNI 7): {what}")]);
 
-        // A new agent measures the MTU at once, and a small one again after a minute.
+        // A new agent measures the MTU at once, and too small an MTU again after a minute.
         simulation.start(0).await;
         sleep(SECOND * 15).await;
         assert_eq!(simulation.status(0).await.problems, examined.problems);

@@ -1,4 +1,4 @@
-//! What `cnm status` reports about other hosts: what lasts, and not what passes by itself.
+//! Tests that `cnm status` reports lasting problems with other hosts, and no transient problems.
 
 use std::time::Duration;
 

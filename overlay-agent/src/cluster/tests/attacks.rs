@@ -19,7 +19,7 @@ async fn three_hosts() -> Lab {
     lab
 }
 
-/// Number of datagrams that all agents have refused.
+/// Returns the number of datagrams that all agents have refused.
 fn refused(lab: &Lab) -> u64 {
     let agents = lab.hosts.iter().filter_map(|host| host.agent.as_ref());
     agents.flat_map(|agent| agent.members.statistics().rejected.into_values()).sum()

@@ -13,7 +13,7 @@ use crate::networks::Endpoint;
 
 const DAY: u64 = 24 * 3600;
 
-/// The question of the plugin before it connects a container. `/26` parts of a `/18` subnet.
+/// Returns the request that the plugin sends before it connects a container: `/26` host subnets in a `/18` subnet.
 pub(super) fn question(lab: &Lab, host: usize) -> Check {
     let subnet: IpNet = "10.128.0.0/18".parse().unwrap();
     let mut definition = definition(7);
@@ -71,7 +71,7 @@ impl Lab {
         Ok(address.to_string())
     }
 
-    /// The parts that the hosts with these numbers have, each once.
+    /// Returns the parts that the hosts with these numbers have, each once.
     async fn distinct_parts(&mut self, hosts: impl Iterator<Item = usize>) -> BTreeSet<IpNet> {
         let mut all = BTreeSet::new();
         for host in hosts {
@@ -199,7 +199,7 @@ async fn the_part_of_a_silent_host_is_free_after_30_days_also_for_hosts_that_nev
     }
     lab.run(SECOND * 3).await;
     assert_eq!(lab.parts(3).await.unwrap().subnets, part);
-    // The host returns, and does not get it back.
+    // The host returns, and does not get its host subnet back.
     returned.claims.values_mut().for_each(|own| own.used -= 31 * DAY);
     lab.hosts[2].state = returned;
     lab.start(2, KEY).await;

@@ -13,9 +13,9 @@ use crate::names;
 
 const HOSTS: u16 = 300;
 const CONTAINERS: u16 = 50;
-/// New containers. They are many at a time, because the CPU time without any changes varies.
+/// How many new containers are measured together. One would be lost in the variation of the idle CPU time.
 const CHANGES: u16 = 400;
-/// The time between two of them.
+/// The time between two new containers.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// CPU time of this process. The kernel counts in steps of 10 ms.

@@ -172,12 +172,12 @@ impl Lab {
     }
 }
 
-/// The state of a host whose agent was never started.
+/// Returns the state of a host whose agent was never started.
 pub(super) fn new_state() -> PersistentState {
     PersistentState { id: rand::random(), ..PersistentState::default() }
 }
 
-/// What an agent leaves to its next process.
+/// Returns what an agent leaves to its next process.
 pub(super) fn saved_state(agent: &Cluster) -> PersistentState {
     PersistentState {
         id: agent.members.id,
@@ -198,7 +198,7 @@ pub(super) fn mac(vni: Vni, host: u16, endpoint: u16) -> Mac {
     Mac([2, u8::try_from(vni).unwrap(), host, low_host, high, low])
 }
 
-/// An address of 10.HOST.0.0/16, or of 11.0.0.0/8 for hosts after the first 256.
+/// Returns an address of 10.HOST.0.0/16, or of 11.0.0.0/8 for hosts after the first 256.
 pub(super) fn ip(host: u16, endpoint: u16) -> IpAddr {
     let ([block, host], [high, low]) = (host.to_be_bytes(), endpoint.to_be_bytes());
     IpAddr::from([10 + block, host, high, low])

@@ -19,7 +19,7 @@ use crate::config::Config;
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Lab {
-    /// Names of the hosts that an agent believes to be silent.
+    /// Returns the names of the hosts that an agent believes to be unreachable.
     fn silent(&mut self, host: usize) -> Vec<String> {
         let members = &self.agent(host).members;
         members.others().filter(|host| !members.is_alive(host)).map(|host| host.record.name.clone()).collect()
@@ -53,7 +53,7 @@ async fn a_host_receives_only_the_endpoints_of_its_own_networks() {
     assert_eq!(known(&mut lab, 1), [7]);
 }
 
-/// The agent cancels [`Cluster::changed`] when the kernel tells about a container of this host.
+/// The agent cancels [`Cluster::changed`] when the kernel reports a container of this host.
 #[tokio::test(start_paused = true)]
 async fn a_change_is_not_delayed_if_its_first_update_is_cancelled() {
     let mut lab = Lab::new(2).await;

@@ -8,7 +8,7 @@ use super::lab::{KEY, Lab, ip, mac};
 use crate::networks::RemoteEndpoint;
 use crate::transport::lan::Conditions;
 
-/// The host on which an agent looks for the endpoint 0 of host 0.
+/// Returns the host on which an agent looks for the endpoint 0 of host 0.
 fn found_by(lab: &mut Lab, host: usize) -> Option<String> {
     let endpoint = lab.agent(host).remote()[&7].endpoints.get(&mac(7, 0, 0)).cloned();
     endpoint.map(|RemoteEndpoint { vtep, endpoint }| {

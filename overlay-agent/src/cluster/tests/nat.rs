@@ -23,7 +23,7 @@ fn add_host(lab: &mut Lab) -> usize {
     lab.hosts.len() - 1
 }
 
-/// Starts its agent behind a router with NAT.
+/// Starts a host's agent behind a router with NAT.
 async fn start_behind_nat(lab: &mut Lab, number: usize, is_known: bool) {
     let text = format!("{KEY}\nname = 'host{number}'\nseeds = ['192.0.2.1']");
     let host = &mut lab.hosts[number];

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use crate::cluster::records::{EndpointRecord, HostRecord, NetworkRecord};
 use crate::transport::released::values;
 
-/// A record that 1d1cf5d has sent.
+/// Returns a record that 1d1cf5d has sent.
 fn find<T: for<'de> Deserialize<'de>>(instance: u32) -> T {
     let values = values();
     let found = values.iter().filter(|(of, _)| *of == instance);

@@ -100,8 +100,8 @@ async fn forgotten_hosts_return_completely_when_a_partition_heals() {
         lab.run(SECOND * 4).await;
         for host in 0..8 {
             let others = if host < 4 { 4..8 } else { 0..4 };
-            // Besides them, a host of the own side may seem silent for a moment: the agent pings it before it forgets
-            // it.
+            // A host on the same side of the partition may also seem unreachable for a moment. The real agent pings
+            // such a host before forgetting it.
             for other in others {
                 let other = lab.hosts[other].address;
                 let members = &lab.agent(host).members;
