@@ -77,7 +77,7 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
                 Err(error) => {
                     let reason = format!("{error:#}");
                     if reason != logged {
-                        warn!("{reason}; waiting for it");
+                        warn!("{reason}; waiting for an address");
                         logged = reason;
                     }
                     pause_without_address(process, &logged).await
@@ -102,7 +102,7 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
             () = tokio::time::sleep_until(end) => return None,
             signal = process.signals.next() => return Some(signal),
             pending = process.server.next() => if matches!(pending.request, Request::Status {} | Request::Examine {}) {
-                let problem = local_problem(reason, "the agent waits for it, and needs no restart");
+                let problem = local_problem(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
                 process.note_ingress(&pending.request);

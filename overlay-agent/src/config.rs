@@ -125,8 +125,8 @@ impl Config {
         let settings: toml::Table = text.parse().map_err(|error| describe(&error, text))?;
         ensure!(
             !settings.is_empty(),
-            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host or \
-             `cnm cluster join TOKEN` on the others; or write `key = \"…\"` with the output of `overlay-agent --new-key`"
+            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host or `cnm cluster \
+             join TOKEN` on the others; or write `key = \"…\"` with the output of `overlay-agent --new-key`"
         );
         for (name, value) in &settings {
             let name = hide_keys(name);
@@ -255,8 +255,8 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
 fn decode_keys(encoded: &[String], insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
     match (encoded.is_empty(), insecure) {
         (true, false) => bail!(
-            "no key: run `overlay-agent --new-key` once, and write `key = \"…\"` with its output to the file on all hosts. \
-             If everybody in the network may change the overlays, write `insecure = true` instead"
+            "no key: run `overlay-agent --new-key` once, and write `key = \"…\"` with its output to the file on all \
+             hosts. If everybody in the network may change the overlays, write `insecure = true` instead"
         ),
         (false, true) => bail!("`insecure = true` and `key` exclude each other: remove one of them"),
         (true, true) | (false, false) => encoded.iter().map(|key| decode_key(key)).collect(),

@@ -52,7 +52,9 @@ impl Encryption {
                 self.error = None;
                 cluster.set_tunnel(tunnel);
             }
-            Err(error) => self.error = Some(format!("the connections of encrypted networks: {error}")),
+            Err(error) => {
+                self.error = Some(format!("cannot update the WireGuard connections of encrypted networks: {error}"))
+            }
         }
     }
 
@@ -64,7 +66,8 @@ impl Encryption {
 
         let reason = self.tunnels.as_ref().err()?;
         let what = format!("this host cannot encrypt it: {reason}");
-        let advice = "correct that, then run: systemctl restart overlay-agent";
+        let advice = "encryption needs the kernel module `wireguard` and a `key` in the agent's configuration; correct \
+                      the cause, then run: systemctl restart overlay-agent";
         Some(network_problem(check.vni, &check.definition.name, host, &what, advice))
     }
 }

@@ -41,7 +41,7 @@ struct Arguments {
     /// Check the configuration file, and exit
     #[arg(long)]
     check: bool,
-    /// Print the token with which other hosts join this one's cluster, and exit
+    /// Print the token with which other hosts join this host's cluster, and exit
     #[arg(long)]
     token: bool,
 }
@@ -53,7 +53,7 @@ pub async fn main() -> ExitCode {
     if std::env::args_os().any(|word| token::is_secret(&word.to_string_lossy())) {
         // Check before parsing, because clap's error message would print the secret.
         eprintln!(
-            "error: a token or a key is no argument of overlay-agent; to use a token, run: cnm cluster join TOKEN"
+            "error: a token or a key must not be passed to overlay-agent; to use a token, run: cnm cluster join TOKEN"
         );
         return ExitCode::from(2);
     }

@@ -67,7 +67,7 @@ impl Dataplane {
         if let Err(error) =
             self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel)
         {
-            warn!("{error}; the agent tries it again within ten seconds");
+            warn!("{error}; the agent tries again within ten seconds");
         }
 
         self.publish(networks, cluster).await?;
@@ -131,7 +131,7 @@ impl Dataplane {
             failures.push(error.to_string());
         }
         for failure in failures {
-            warn!("{failure}; the agent tries it again within ten seconds");
+            warn!("{failure}; the agent tries again within ten seconds");
         }
 
         if ingress::is_concerned(&cluster.ingress_networks(), changes, cluster.remote()) {

@@ -76,7 +76,7 @@ impl Probe {
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {
             let reason = if self.has_answered { "has sent nothing with a valid key" } else { "does not answer" };
-            info!("{} {reason}: its containers are removed", self.host);
+            info!("{} {reason}: this host stops sending to its containers until it returns", self.host);
         }
         is_down
     }

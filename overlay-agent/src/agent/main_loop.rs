@@ -270,11 +270,11 @@ impl<'a> Agent<'a> {
         problems.extend(self.tunnel_address_problems());
 
         for failure in self.dataplane.failures.iter().chain(&self.encryption.error) {
-            problems.push(local_problem(failure, "the agent tries it again every ten seconds"));
+            problems.push(local_problem(failure, "the agent tries again every ten seconds"));
         }
         if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
             let address = self.encryption.addresses.outside.ip();
-            let advice = "the agent uses the new one; if `seeds` of any host has the old one, correct it. This notice \
+            let advice = "the agent uses the new address; replace the old address in `seeds` on all hosts. This notice \
                           disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");
             problems.push(warning(local_problem(msg, advice)));
@@ -290,8 +290,9 @@ impl<'a> Agent<'a> {
         for (&vni, network) in &self.dataplane.local {
             if network.vtep != own && self.state.local_source(vni) == Some(LocalSource::Default) {
                 let what = format!("its tunnels use {}, but the agent uses {own}", network.vtep);
-                let advice = "a network keeps its address while any host has containers in it, or runs version 0.1.0. To \
-                              change it, remove the network on all hosts and create it again. To keep it, set `local`";
+                let advice = "a network keeps its tunnel address while any host has containers in it, or runs version \
+                              0.1.0. To change it, remove the network on all hosts and create it again. To keep it, \
+                              set the network's option `local`";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
             }
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_protocol::{Check, HostSubnets};
+use system::message::short_list;
 
 use super::claims::{Claims, Exhausted};
 use super::definition;
@@ -86,15 +87,15 @@ pub(super) fn decide(
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {
             let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
-            refuse(check, &members.this, "this host has not got a part of the subnet yet", advice)
+            refuse(check, &members.this, "this host has not got a host subnet (its own range of addresses) yet", advice)
         }
     }
 }
 
 /// Refuses a request because no host subnet is free, and names the hosts that are down but still hold host subnets.
 pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
-    let mut what = format!("other hosts have all parts of {subnet}");
-    let mut advice = "create the network with a larger subnet and smaller parts on all hosts: \
+    let mut what = format!("other hosts have taken all host subnets of {subnet}");
+    let mut advice = "create the network with a larger subnet and smaller host subnets on all hosts: \
                       --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
@@ -110,8 +111,8 @@ pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subne
     down.sort_by_key(|host| host.last_heartbeat);
     if !down.is_empty() {
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
-        let more = if down.len() > MAX_NAMES { ", …" } else { "" };
-        what.push_str(&format!(", and {} of them are down: {}{more}", down.len(), names.join(", ")));
+        let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
+        what.push_str(&format!(", and {} of them are down: {listed}", down.len()));
         advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
     }
     refuse(check, &members.this, &what, &advice)

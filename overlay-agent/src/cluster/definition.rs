@@ -134,7 +134,7 @@ pub(super) fn same_vtep(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Pr
 /// Returns the problem that this host and another host assign addresses from the same host subnet.
 pub(super) fn same_subnet(check: &Check, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
-    let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; otherwise, \
-                  install the same version of the plugins and of overlay-agent on this host";
+    let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; \
+                  otherwise, install the same version of the plugins and of overlay-agent on this host";
     network_problem(check.vni, &check.definition.name, host, &what, advice)
 }

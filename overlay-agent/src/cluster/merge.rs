@@ -145,8 +145,9 @@ impl<'a> Owners<'a> {
         });
         let advice = match host_without_subnet {
             Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
-                "both hosts took the same part of the subnet while they did not hear each other. On {}, stop all \
-                 containers of the network, and start them again. If it has `ingress`, remove and create it in between",
+                "both hosts took the same part of the subnet as their host subnet while they could not reach \
+                 each other. On {}, stop all containers of the network, and start them again. If the network has \
+                 `ingress`, also recreate it in between",
                 place(host, this)
             ),
             _ => format!(

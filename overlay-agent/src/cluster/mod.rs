@@ -435,7 +435,13 @@ impl Cluster {
                 let name = &claim.network.name;
                 let host = &self.members.this.record.name;
                 let advice = format!("connect a container to the network, or run: cnm repair {name}");
-                problems.push(network_problem(vni, name, host, "this host does not publish its ports", advice));
+                problems.push(network_problem(
+                    vni,
+                    name,
+                    host,
+                    "this host does not publish the network's ingress ports",
+                    advice,
+                ));
             }
         }
         problems

@@ -72,8 +72,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         let host = describe(members, host.address.ip());
         let msg =
             format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
-        let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; or \
-                      connect the hosts by a VPN, and set `address` to their addresses there";
+        let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; \
+                      or connect the hosts by a VPN, and set `address` to their addresses there";
         problems.push(host_problem(&host, msg, advice));
     }
     problems
@@ -97,8 +97,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
         if is_missing && !is_dispensable && !is_removed {
             let port = address.port();
             let advice = format!(
-                "check that overlay-agent runs there with the same key, and that UDP port {port} is open; if the host is \
-                 gone, delete it from `seeds`"
+                "check that overlay-agent runs there with the same key, and that UDP port {port} is open; if the host \
+                 is gone, delete it from `seeds`"
             );
             problems.push(host_problem(&seed, format!("seed {seed} does not answer"), advice));
         }
@@ -145,7 +145,7 @@ pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &M
             .find_map(|address| Some((address, definition.subnets.iter().find(|subnet| subnet.contains(&address))?)))?;
 
         let name = &host.record.name;
-        let what = format!("its subnet {subnet} contains {address}, the address of {name}, which this host would lose");
+        let what = format!("its subnet {subnet} contains {address}, the address of {name}, which would be cut off");
         Some(network_problem(vni, &definition.name, name, &what, "create the network with another --subnet"))
     })
 }

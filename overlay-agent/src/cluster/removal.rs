@@ -41,7 +41,7 @@ impl Cluster {
                 host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
             } else {
                 let wanted = if token::is_secret(wanted) { token::hide_keys(wanted) } else { wanted.to_owned() };
-                local_problem(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all")
+                local_problem(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
             });
         };
         if members.is_starting() {

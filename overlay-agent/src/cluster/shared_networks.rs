@@ -172,7 +172,7 @@ fn compare(
     if let Some((closed, open)) = open {
         return problem(
             format!("it is internal on {closed}, but not on {open}, whose containers can leave it"),
-            format!("on {open}, stop its containers, remove it, and create it with --internal"),
+            format!("on {open}, stop its containers, remove the network, and create it with --internal"),
         );
     }
 
@@ -192,6 +192,6 @@ fn compare(
     };
     problem(
         format!("the {setting} is {ours} on this host and {theirs} on {name}"),
-        format!("on {outdated}, stop its containers, remove the network, and create it like on the other"),
+        format!("on {outdated}, stop its containers, remove the network, and create it with the other host's settings"),
     )
 }

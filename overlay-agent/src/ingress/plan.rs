@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use agent_protocol::Problem;
 use model::{Family, Protocol, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
+use system::message::and_more;
 
 use super::addresses::Target;
 use super::probes::Gateway;
@@ -212,8 +213,9 @@ pub(super) fn ports(
     }
 
     let problems = conflicts.into_iter().map(|((vni, name, protocol, user), numbers)| {
-        let more = if numbers.len() > 1 { format!(", like {} more", numbers.len() - 1) } else { String::new() };
-        let what = format!("port {}/{protocol} of this host belongs to {user}{more}", numbers[0]);
+        let more = and_more(numbers.len() - 1);
+        let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
+        let what = format!("port {}/{protocol}{more} of this host {verb} to {user}", numbers[0]);
         let advice = "connections to this host do not reach the containers of the network; publish another port";
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });

@@ -90,7 +90,7 @@ impl Probes {
             Some(local_problem(
                 format!(
                     "the firewall of this host blocks the probes of {target}, so containers on {device} get ingress \
-                     connections also if they do not listen"
+                     connections even if they do not listen"
                 ),
                 format!("let the host send TCP packets through {device}; with ufw: ufw allow out on {device}"),
             ))

@@ -95,7 +95,9 @@ impl Listener {
         let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
         opened
             .into_iter()
-            .filter_map(|listener| listener.inspect_err(|error| debug!("port test: {error}")).ok())
+            .filter_map(|listener| {
+                listener.inspect_err(|error| debug!("cannot open a raw socket for the port test: {error}")).ok()
+            })
             .collect()
     }
 

@@ -75,7 +75,7 @@ impl Agent<'_> {
                     let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip(None));
                     return pending.respond_after(time.min(MAX_DRAIN_TIME), Response::Drained { drained });
                 }
-                Err(error) => Response::Refused { error: local_problem(error.to_string(), "try it again") },
+                Err(error) => Response::Refused { error: local_problem(error.to_string(), "run `cnm drain` again") },
             },
             Request::Leave {} => return self.leave(pending),
             Request::Status {} | Request::Examine {} => return self.examine(pending),
@@ -112,7 +112,7 @@ impl Agent<'_> {
         let names: Vec<&str> = self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
         if !names.is_empty() {
             let msg = format!("this host still uses its host subnets in {}", names.join(", "));
-            let advice = "first stop the containers of these networks, and remove those networks that have `ingress`";
+            let advice = "first stop the containers of these networks, and remove the networks that have `ingress`";
             return pending.respond(Response::Refused { error: local_problem(msg, advice) });
         }
 
