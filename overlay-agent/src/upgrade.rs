@@ -11,7 +11,7 @@ use netfilter::HostFirewall;
 
 use crate::host::HostId;
 
-/// Returns the version of another host's agent. 1d1cf5d does not advertise it, and calls itself 0.1.0.
+/// Returns the version of another host's agent. 0.1.0-beta does not advertise it, and calls itself 0.1.0.
 pub(crate) fn agent_version(advertised: Option<&str>) -> String {
     advertised.unwrap_or("0.1.0").to_owned()
 }
@@ -30,17 +30,17 @@ pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Opt
     vtep.or(id.is_none().then(|| address.ip()))
 }
 
-/// Whether a remembered host ran 1d1cf5d. Then any host that appears at its address is that host after its upgrade.
+/// Whether a remembered host ran 0.1.0-beta. Then any host that appears at its address is that host after its upgrade.
 pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
     id.is_none()
 }
 
-/// Migrates the firewall's sets of VXLAN senders, to which 1d1cf5d writes until it is restarted.
+/// Migrates the firewall's sets of VXLAN senders, to which 0.1.0-beta writes until it is restarted.
 pub(crate) fn take_over_firewall(firewall: &mut HostFirewall) -> Result<(), KernelError> {
     firewall.upgrade_overlays()
 }
 
-/// Migrates the DNS names of containers on other hosts, for which 1d1cf5d has one file for each network.
+/// Migrates the DNS names of containers on other hosts, for which 0.1.0-beta has one file for each network.
 pub(crate) fn take_over_names(directory: &dns::Directory) -> io::Result<()> {
     directory.take_over_remote().map_err(io::Error::other)
 }

@@ -78,7 +78,7 @@ impl OverlayTables {
     /// known ([`OverlayTables::add_complete_hosts`]).
     ///
     /// # Errors
-    /// If no netlink socket can be opened, or the kernel refuses the upgrade from 1d1cf5d.
+    /// If no netlink socket can be opened, or the kernel refuses the upgrade from 0.1.0-beta.
     pub fn open(stale_time: Duration) -> Result<Self, KernelError> {
         Ok(Self::new(Box::new(KernelTables::open()?), stale_time))
     }

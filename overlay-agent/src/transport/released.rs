@@ -1,6 +1,6 @@
-//! Datagrams of the released version 1d1cf5d, which every later version must understand.
+//! Datagrams of the released version 0.1.0-beta, which every later version must understand.
 //!
-//! `released-1d1cf5d.txt` has the datagrams that the host 192.0.2.1 sent to another host, while both connected their
+//! `released-0.1.0-beta.txt` has the datagrams that the host 192.0.2.1 sent to another host, while both connected their
 //! first container.
 
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ pub(crate) fn values() -> Vec<(u32, String)> {
     let mut sessions: HashMap<u64, Session> = HashMap::new();
     let mut decompressor = Decompressor::new().unwrap();
     let mut values = vec![];
-    for line in include_str!("released-1d1cf5d.txt").lines() {
+    for line in include_str!("released-0.1.0-beta.txt").lines() {
         let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
         let datagram: Vec<u8> = (0..line.len()).step_by(2).map(byte).collect();
         let (header, payload) = keys.open(&datagram).unwrap();

@@ -224,7 +224,7 @@ async fn a_restarted_host_keeps_its_part_and_a_removed_network_frees_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_that_1d1cf5d_has_connected_keep_their_part() {
+async fn containers_that_0_1_0_beta_has_connected_keep_their_part() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     let gateway = Endpoint { addresses: ["10.128.1.65".parse().unwrap()].into(), ..Endpoint::default() };
     lab.create(1, 7, []).await;

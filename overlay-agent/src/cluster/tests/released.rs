@@ -1,11 +1,11 @@
-//! What agents of the released version 1d1cf5d send, and what they can read.
+//! What agents of the released version 0.1.0-beta send, and what they can read.
 
 use serde::Deserialize;
 
 use crate::cluster::records::{EndpointRecord, HostRecord, NetworkRecord};
 use crate::transport::released::values;
 
-/// Returns a record that 1d1cf5d has sent.
+/// Returns a record that 0.1.0-beta has sent.
 fn find<T: for<'de> Deserialize<'de>>(instance: u32) -> T {
     let values = values();
     let found = values.iter().filter(|(of, _)| *of == instance);
@@ -13,7 +13,7 @@ fn find<T: for<'de> Deserialize<'de>>(instance: u32) -> T {
 }
 
 #[test]
-fn records_of_1d1cf5d_are_understood() {
+fn records_of_0_1_0_beta_are_understood() {
     let host: HostRecord = find(0);
     assert_eq!((host.name.as_str(), host.epoch, host.id, host.version), ("h1", 1, None, None));
     let network: NetworkRecord = find(0);
@@ -27,9 +27,9 @@ fn records_of_1d1cf5d_are_understood() {
     assert!(endpoint.endpoint.addresses.iter().all(|address| address.to_string().starts_with("10.94.1.")));
 }
 
-/// Agents of 1d1cf5d ignore fields that they do not know, but need all of theirs.
+/// Agents of 0.1.0-beta ignore fields that they do not know, but need all of theirs.
 #[test]
-fn records_have_the_fields_that_1d1cf5d_needs() {
+fn records_have_the_fields_that_0_1_0_beta_needs() {
     let host: HostRecord = find(0);
     let network: NetworkRecord = find(0);
     let endpoint: EndpointRecord = find(94);
