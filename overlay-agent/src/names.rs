@@ -97,7 +97,7 @@ pub(crate) fn watch_files() -> Arc<Notify> {
 fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     let directory = Directory::unlocked();
     directory.create()?;
-    upgrade::take_over_names(&directory)?;
+    upgrade::migrate_dns_names(&directory)?;
 
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
     // A complete file is renamed to its final name, which is IN_MOVED_TO.

@@ -18,7 +18,7 @@ pub(crate) fn agent_version(advertised: Option<&str>) -> String {
 
 /// Whether another host's agent is 0.1.0-beta or 0.1.0. These versions take their tunnel address from the default
 /// route, and do not answer port tests.
-pub(crate) fn is_first_version(advertised: Option<&str>) -> bool {
+pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
@@ -36,11 +36,11 @@ pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
 }
 
 /// Migrates the firewall's sets of VXLAN senders, to which 0.1.0-beta writes until it is restarted.
-pub(crate) fn take_over_firewall(firewall: &mut HostFirewall) -> Result<(), KernelError> {
+pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), KernelError> {
     firewall.upgrade_overlays()
 }
 
 /// Migrates the DNS names of containers on other hosts, for which 0.1.0-beta has one file for each network.
-pub(crate) fn take_over_names(directory: &dns::Directory) -> io::Result<()> {
+pub(crate) fn migrate_dns_names(directory: &dns::Directory) -> io::Result<()> {
     directory.take_over_remote().map_err(io::Error::other)
 }

@@ -6,7 +6,7 @@
 
 #![forbid(unsafe_code)]
 
-mod shared_network;
+mod definition;
 pub mod status;
 pub mod token;
 
@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub use crate::shared_network::{CreateFlags, Creator, OverlayDefinition};
+pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};
 use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.
@@ -164,7 +164,7 @@ pub struct Check {
     /// VXLAN network identifier.
     pub vni: Vni,
     /// The settings that must be the same on all hosts.
-    #[serde(flatten, serialize_with = "DefinitionInCheck::serialize")]
+    #[serde(flatten, serialize_with = "LinkSettingsInCheck::serialize")]
     pub definition: LinkSettings,
     /// Tunnel address of this host.
     pub local: IpAddr,
@@ -198,7 +198,7 @@ pub struct Check {
 /// Serializes [`LinkSettings`] inside a [`Check`], where `encrypted` is omitted if it is false.
 #[derive(Serialize)]
 #[serde(remote = "LinkSettings")]
-struct DefinitionInCheck {
+struct LinkSettingsInCheck {
     name: String,
     port: u16,
     mtu: u32,

@@ -53,10 +53,11 @@ impl Dataplane {
             None => self.write_all_remote(cluster)?,
         };
 
-        let named = names::add_local(&*self.names, &mut networks);
-        self.note_failure(named);
-        let ported = self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
-        self.note_failure(ported);
+        let names_result = names::add_local(&*self.names, &mut networks);
+        self.note_failure(names_result);
+        let ports_result =
+            self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
+        self.note_failure(ports_result);
 
         self.publish(networks, cluster).await
     }
@@ -116,8 +117,8 @@ impl Dataplane {
         self.failures = problems.into_iter().collect();
 
         let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
-        let named = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
-        self.note_failure(named);
+        let names_result = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
+        self.note_failure(names_result);
         Ok(networks)
     }
 
@@ -126,15 +127,16 @@ impl Dataplane {
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
-        let named = names::change_remote(&*self.names, &self.local, changes, cluster.remote(), &self.round_trips);
-        if let Err(error) = named {
+        let names_result =
+            names::change_remote(&*self.names, &self.local, changes, cluster.remote(), &self.round_trips);
+        if let Err(error) = names_result {
             failures.push(error.to_string());
         }
         for failure in failures {
             warn!("{failure}; the agent tries again within ten seconds");
         }
 
-        if ingress::is_concerned(&cluster.ingress_networks(), changes, cluster.remote()) {
+        if ingress::is_affected_by(&cluster.ingress_networks(), changes, cluster.remote()) {
             self.write_ingress(cluster);
         }
         Ok(())

@@ -44,9 +44,9 @@ impl Liveness {
                 // Also ping the host's WireGuard address and its gateways in the overlays: its underlay address may
                 // have changed or be behind NAT, and a firewall may pass only the UDP ports.
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
-                let others = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
+                let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
-                let answers = ping::answers(sockets.clone(), host.ip(), others, timeout);
+                let answers = ping::answers(sockets.clone(), host.ip(), fallbacks, timeout);
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
                     let has_answered = answers.await;

@@ -38,7 +38,7 @@ pub(super) trait Machine {
     async fn start_cluster(
         &self,
         config: &Config,
-        own: OwnAddresses,
+        addresses: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster>;
     /// Opens the forwarding tables, the DNS files and the ingress rules. `drained_path` is the file that lists the
@@ -76,10 +76,10 @@ impl Machine for RealMachine {
     async fn start_cluster(
         &self,
         config: &Config,
-        own: OwnAddresses,
+        addresses: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster> {
-        Cluster::start(config, own, state).await
+        Cluster::start(config, addresses, state).await
     }
 
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError> {

@@ -77,7 +77,7 @@ pub(super) struct Agent<'a> {
     /// The last accepted [`Check`], unless it came from ADD or had fixed host subnets. Commands that create a network
     /// call STATUS, and then send [`Request::Define`]. The definition alone is not enough to claim host subnets, so the
     /// claim uses this check.
-    last_status: Option<Check>,
+    last_status_check: Option<Check>,
     /// The current problems that have been logged, so that each is logged only once.
     logged: BTreeSet<Problem>,
 }
@@ -105,7 +105,7 @@ impl<'a> Agent<'a> {
             probe_sockets,
             liveness: Liveness::default(),
             paths: Paths::default(),
-            last_status: None,
+            last_status_check: None,
             logged: BTreeSet::new(),
         })
     }
@@ -175,7 +175,7 @@ impl<'a> Agent<'a> {
         self.paths.measure_due(&self.probe_sockets);
         self.dataplane.restore_firewall(&self.cluster);
         self.respond_to_waiting().await;
-        if self.adopt_ingress_networks() { Work::Everything } else { Work::Nothing }
+        if self.claim_existing_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
     fn on_probe(&mut self, probe: &Probe) -> Work {
@@ -285,11 +285,11 @@ impl<'a> Agent<'a> {
     /// Returns a problem for each network whose tunnel address differs from the agent's address, although the
     /// configuration does not ask for that.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
-        let own = self.encryption.addresses.outside.ip();
+        let agent_address = self.encryption.addresses.outside.ip();
         let mut problems = Vec::new();
         for (&vni, network) in &self.dataplane.local {
-            if network.vtep != own && self.state.local_source(vni) == Some(LocalSource::Default) {
-                let what = format!("its tunnels use {}, but the agent uses {own}", network.vtep);
+            if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
+                let what = format!("its tunnels use {}, but the agent uses {agent_address}", network.vtep);
                 let advice = "a network keeps its tunnel address while any host has containers in it, or runs version \
                               0.1.0. To change it, remove the network on all hosts and create it again. To keep it, \
                               set the network's option `local`";

@@ -6,7 +6,7 @@ use agent_protocol::{Check, HostSubnets};
 use system::message::short_list;
 
 use super::claims::{Claims, Exhausted};
-use super::definition;
+use super::compatibility;
 use super::members::Members;
 use super::problems::find_covered_host;
 use super::records::{KnownHost, Member};
@@ -36,7 +36,7 @@ pub enum Admission {
 /// Checks that a network does not conflict with another host. That host must not have different settings, the same
 /// tunnel address, an underlay address inside the network's subnets, or one of the fixed host subnets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
-    definition::check(check, members.other_machines())?;
+    compatibility::check(check, members.other_machines())?;
     // If the network already exists here, so does the route that hides the other host. Refusing would not help, so that
     // case is only reported as a problem.
     if !members.this.networks.contains_key(&check.vni)
@@ -46,8 +46,8 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
     }
 
     for subnet in check.fixed_subnets() {
-        if let Some(host) = claims.earlier_user(check.vni, subnet, &members.competition()) {
-            return Err(definition::same_subnet(check, &host.name, subnet));
+        if let Some(host) = claims.earlier_claimant(check.vni, subnet, &members.competition()) {
+            return Err(compatibility::same_subnet(check, &host.name, subnet));
         }
     }
     Ok(())

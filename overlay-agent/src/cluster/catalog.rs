@@ -58,7 +58,7 @@ impl Catalog {
 
     /// Adds a network that was created while the agent was not running. It replaces the catalog's definition only if it
     /// is safer, or if it is equal and adds the missing `options`.
-    pub(super) fn add_old(&mut self, network: OverlayDefinition) {
+    pub(super) fn add_preexisting(&mut self, network: OverlayDefinition) {
         let is_replaced = |current: &OverlayDefinition| {
             let adds_options = current.options.is_none() && network.options.is_some();
             safety(&network) > safety(current) || (adds_options && current.difference(&network).is_none())
@@ -71,9 +71,9 @@ impl Catalog {
     }
 
     /// Copies the newer entries of other hosts, and forgets old removals.
-    pub(super) fn merge<'a>(&mut self, others: impl Iterator<Item = &'a Self>) {
-        for (name, entry) in others.flat_map(|other| &other.0) {
-            if self.0.get(name).is_none_or(|own| own < entry) {
+    pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
+        for (name, entry) in catalogs.flat_map(|other| &other.0) {
+            if self.0.get(name).is_none_or(|own_entry| own_entry < entry) {
                 self.0.insert(name.clone(), entry.clone());
             }
         }
@@ -82,9 +82,9 @@ impl Catalog {
     }
 
     /// Returns the entries that are in none of the other `catalogs`.
-    pub(super) fn without<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Self {
+    pub(super) fn without<'a>(&self, catalogs: impl Iterator<Item = &'a Self>) -> Self {
         let mut rest = self.clone();
-        others.for_each(|other| rest.0.retain(|name, entry| other.0.get(name) != Some(entry)));
+        catalogs.for_each(|other| rest.0.retain(|name, entry| other.0.get(name) != Some(entry)));
         rest
     }
 }

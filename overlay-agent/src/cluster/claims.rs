@@ -91,19 +91,19 @@ impl Claims {
     }
 
     pub(super) fn get(&self, vni: Vni) -> Option<&Claim> {
-        self.networks.get(&vni).map(|own| &own.claim)
+        self.networks.get(&vni).map(|own_claim| &own_claim.claim)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Vni, &Claim)> {
-        self.networks.iter().map(|(vni, own)| (*vni, &own.claim))
+        self.networks.iter().map(|(vni, own_claim)| (*vni, &own_claim.claim))
     }
 
     /// Sets the definition of a network, without claiming a host subnet.
     pub(super) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
-        let own = self.networks.entry(network.vni).or_insert(OwnClaim { claim, used: unix_time });
-        own.claim.network = network;
-        &mut own.claim
+        let own_claim = self.networks.entry(network.vni).or_insert(OwnClaim { claim, used: unix_time });
+        own_claim.claim.network = network;
+        &mut own_claim.claim
     }
 
     /// Claims a new host subnet in each subnet where this host has none, or is running out of addresses. Host subnets
@@ -166,8 +166,8 @@ impl Claims {
 
     /// Records that all claims were sent to the other hosts, which starts the [`CLAIM_TIME`] of new claims.
     pub(super) fn mark_announced(&mut self, now: Instant) {
-        for (vni, own) in &self.networks {
-            for (host_subnet, _) in own.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
+        for (vni, own_claim) in &self.networks {
+            for (host_subnet, _) in own_claim.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
                 self.announced.entry((*vni, *host_subnet)).or_insert(now);
             }
         }
@@ -214,11 +214,11 @@ impl Claims {
     /// expired.
     pub(super) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
         let count = self.networks.len();
-        self.networks.retain(|vni, own| {
-            if has_containers(*vni) && own.used + USED_INTERVAL <= unix_time {
-                own.used = unix_time;
+        self.networks.retain(|vni, own_claim| {
+            if has_containers(*vni) && own_claim.used + USED_INTERVAL <= unix_time {
+                own_claim.used = unix_time;
             }
-            own.expires() > unix_time
+            own_claim.expires() > unix_time
         });
         self.networks.len() != count
     }
@@ -279,18 +279,18 @@ impl Claims {
     }
 
     /// Returns the host that began to use addresses of the `fixed` host subnet before this host did.
-    pub(super) fn earlier_user<'a>(
+    pub(super) fn earlier_claimant<'a>(
         &self,
         vni: Vni,
         fixed: IpNet,
         competition: &Competition<'a>,
     ) -> Option<&'a KnownHost> {
         let own_rank = competition.own_rank(self.get(vni).and_then(|claim| *claim.subnets.get(&fixed)?));
-        let users = competition.rivals.iter().filter_map(|host| {
+        let claimants = competition.rivals.iter().filter_map(|host| {
             let overlapping = host.claims.get(&vni)?.subnets.iter().filter(|(subnet, _)| overlap(**subnet, fixed));
             Some((Rank::of(host, overlapping.filter_map(|(_, since)| *since).min()?), host))
         });
-        users.filter(|(rank, _)| *rank < own_rank).min_by_key(|(rank, _)| *rank).map(|(_, host)| host)
+        claimants.filter(|(rank, _)| *rank < own_rank).min_by_key(|(rank, _)| *rank).map(|(_, host)| host)
     }
 }
 

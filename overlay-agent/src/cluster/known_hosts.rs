@@ -156,7 +156,7 @@ impl KnownHost {
         let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id
-            && !upgrade::is_first_version(member.record.version.as_deref())
+            && !upgrade::is_before_0_2_0(member.record.version.as_deref())
             && times.any(|since| *since < self.last_heartbeat)
     }
 

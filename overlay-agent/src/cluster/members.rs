@@ -266,7 +266,7 @@ impl Members {
 
     /// Like [`Members::others`], but without the stale entry that this host has just left at its previous address.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
-        self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.is_lasting(host.address))
+        self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
 
     /// Whether a heartbeat of `host` has arrived recently, directly or relayed. Even without heartbeats, its containers
@@ -320,7 +320,7 @@ impl Members {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
             match host.vteps.get(&vni) {
                 Some(vtep) => *vtep != host.address.ip(),
-                None => is_recent && upgrade::is_first_version(host.version.as_deref()),
+                None => is_recent && upgrade::is_before_0_2_0(host.version.as_deref()),
             }
         };
         if self.known.iter().any(differs) { None } else { Some(self.addresses.outside.ip()) }

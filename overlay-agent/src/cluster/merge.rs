@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use model::Mac;
 
-use super::definition::{Difference, find_other_vni, is_compatible, most_frequent, same_vtep};
+use super::compatibility::{Difference, find_other_vni, is_compatible, most_frequent, same_vtep};
 use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};

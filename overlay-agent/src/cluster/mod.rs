@@ -6,7 +6,8 @@
 mod admission;
 mod catalog;
 mod claims;
-mod definition;
+mod compatibility;
+mod definitions;
 mod endpoint_entries;
 mod ingress;
 mod instance;
@@ -20,7 +21,6 @@ mod removal;
 mod replicas;
 mod schedule;
 mod seeds;
-mod shared_networks;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -427,7 +427,7 @@ impl Cluster {
         let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
         problems.extend(problems::host_problems(&self.members));
         problems.extend(problems::subnet_problems(&self.members));
-        problems.extend(shared_networks::problems(&self.members));
+        problems.extend(definitions::problems(&self.members));
 
         for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);

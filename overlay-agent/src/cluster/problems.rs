@@ -32,7 +32,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
-        if members.replicas.is_lasting(host.address) {
+        if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
                           systemctl start overlay-agent. If /run/overlay-agent.state exists, delete it, too";

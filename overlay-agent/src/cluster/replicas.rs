@@ -108,7 +108,7 @@ impl Replicas {
         let address = this.address;
         let id = this.record.id;
         let alive = self.hosts().filter(move |host| host.address != address && self.is_alive(host.address));
-        alive.filter(move |host| host.record.id != id || self.is_lasting(host.address))
+        alive.filter(move |host| host.record.id != id || self.outlives_relay_delay(host.address))
     }
 
     pub(super) fn get(&self, address: SocketAddr) -> Option<&Member> {
@@ -138,7 +138,7 @@ impl Replicas {
 
     /// Whether heartbeats from `address` have kept arriving for longer than other hosts relay the heartbeats of an
     /// ended process. If such a host has this host's id, it is a clone, and not this host at its previous address.
-    pub(super) fn is_lasting(&self, address: SocketAddr) -> bool {
+    pub(super) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
             && contact.first_heartbeat.is_some_and(|first| contact.last_heartbeat >= first + RELAYED_FOR)

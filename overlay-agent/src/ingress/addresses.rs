@@ -10,15 +10,15 @@ use model::{Family, ingress_address, ingress_subnet};
 use crate::networks::{IngressNetworks, Vni};
 
 /// A container's own address in a network.
-pub(super) type Target = (Vni, IpAddr);
+pub(super) type ContainerAddress = (Vni, IpAddr);
 
 /// Assigns an ingress address to each target, keeping the `existing` assignments. `subnets` has this host's range of
 /// IPv4 ingress addresses in each network. A target is missing from the result if its range is full.
 pub(super) fn assign(
-    existing: &BTreeMap<Target, IpAddr>,
-    targets: &BTreeSet<Target>,
+    existing: &BTreeMap<ContainerAddress, IpAddr>,
+    targets: &BTreeSet<ContainerAddress>,
     subnets: &IngressNetworks,
-) -> BTreeMap<Target, IpAddr> {
+) -> BTreeMap<ContainerAddress, IpAddr> {
     // The ranges of a host's networks may overlap, so an address must be unique across all networks.
     let mut used: BTreeSet<IpAddr> = existing.values().copied().collect();
     let mut next: BTreeMap<(Vni, Family), u32> = BTreeMap::new();
@@ -51,7 +51,7 @@ pub(super) fn assign(
 mod tests {
     use super::*;
 
-    fn target(vni: Vni, address: &str) -> Target {
+    fn target(vni: Vni, address: &str) -> ContainerAddress {
         (vni, address.parse().unwrap())
     }
 

@@ -31,7 +31,7 @@ use crate::kernel::OverlayTables;
 use crate::networks::{
     EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni,
 };
-use addresses::{Target, assign};
+use addresses::{ContainerAddress, assign};
 use drained::{Drained, container_addresses};
 use notifications::PortChanges;
 use outages::Outages;
@@ -210,7 +210,7 @@ impl RoutingMesh for Ingress {
 
         let routes = self.read_routes(&networks)?;
         let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
-        let targets: BTreeSet<Target> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
+        let targets: BTreeSet<ContainerAddress> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
         let addresses = assign(&existing, &targets, ingress);
 
         // Add routes before the rules that need them, and delete routes only after those rules.
@@ -314,7 +314,10 @@ impl Ingress {
     }
 
     /// Returns the routes from ingress addresses to containers on other hosts.
-    fn read_routes(&mut self, networks: &[IngressNetwork<'_>]) -> Result<BTreeMap<Target, Route>, KernelError> {
+    fn read_routes(
+        &mut self,
+        networks: &[IngressNetwork<'_>],
+    ) -> Result<BTreeMap<ContainerAddress, Route>, KernelError> {
         let mut routes = BTreeMap::new();
         for network in networks {
             for route in self.linux.routes(Netns::Host, network.link)? {
@@ -332,7 +335,7 @@ impl Ingress {
     fn write_rules(
         &mut self,
         networks: &[IngressNetwork<'_>],
-        addresses: &BTreeMap<Target, IpAddr>,
+        addresses: &BTreeMap<ContainerAddress, IpAddr>,
     ) -> Result<(), KernelError> {
         let (ports, problems) = plan::ports(networks, addresses, &self.held);
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
@@ -368,7 +371,7 @@ impl Ingress {
 }
 
 /// Whether changed endpoints of other hosts can change what [`RoutingMesh::write`] writes.
-pub(crate) fn is_concerned(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
+pub(crate) fn is_affected_by(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));
         previous.iter().chain(new).any(|remote| !remote.endpoint.ports.is_empty() || remote.endpoint.is_gateway())

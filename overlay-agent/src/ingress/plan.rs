@@ -8,7 +8,7 @@ use model::{Family, Protocol, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 use system::message::and_more;
 
-use super::addresses::Target;
+use super::addresses::ContainerAddress;
 use super::probes::Gateway;
 use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::network_problem;
@@ -34,14 +34,14 @@ impl IngressNetwork<'_> {
     }
 
     /// Returns the addresses of the containers on other hosts that have ports.
-    pub(super) fn remote_targets(&self) -> impl Iterator<Item = Target> {
+    pub(super) fn remote_targets(&self) -> impl Iterator<Item = ContainerAddress> {
         let endpoints = self.remote.endpoints.values().chain(self.unreachable.endpoints.values());
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
     /// Returns the target containers of each ingress port. `addresses` has the ingress addresses of the remote
     /// containers.
-    fn ports(&self, addresses: &BTreeMap<Target, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
+    fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add = |port: &IngressPort, address: IpAddr, readiness| {
             // Skip protocols that only a newer agent knows.
@@ -174,7 +174,7 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
 /// port, the network with containers on this host wins, or else the network with the lower VNI.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
-    addresses: &BTreeMap<Target, IpAddr>,
+    addresses: &BTreeMap<ContainerAddress, IpAddr>,
     held: &[HeldPort],
 ) -> (IngressPorts, Vec<Problem>) {
     let mut candidates: Vec<_> = networks
@@ -195,7 +195,7 @@ pub(super) fn ports(
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
-        let user = match owners.get(&port) {
+        let holder = match owners.get(&port) {
             Some(owner) => format!("the network {owner}, too"),
             None if holders(port).next().is_some() && holders(port).all(|holder| !holder.ingress) => {
                 "a container of this host".to_owned()
@@ -208,14 +208,14 @@ pub(super) fn ports(
         };
 
         if !targets.targets.is_empty() {
-            conflicts.entry((network.vni, network.name(), protocol, user)).or_default().push(number);
+            conflicts.entry((network.vni, network.name(), protocol, holder)).or_default().push(number);
         }
     }
 
-    let problems = conflicts.into_iter().map(|((vni, name, protocol, user), numbers)| {
+    let problems = conflicts.into_iter().map(|((vni, name, protocol, holder), numbers)| {
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
-        let what = format!("port {}/{protocol}{more} of this host {verb} to {user}", numbers[0]);
+        let what = format!("port {}/{protocol}{more} of this host {verb} to {holder}", numbers[0]);
         let advice = "connections to this host do not reach the containers of the network; publish another port";
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });
@@ -290,7 +290,7 @@ mod tests {
     fn connections_go_to_the_containers_of_all_hosts() {
         let (local, remote) = (local("web", &["10.1.0.2:80"]), remote(&["10.1.2.2:80", "10.1.2.3:80"]));
         let networks = [network(7, &local, &remote)];
-        let targets: Vec<Target> = networks[0].remote_targets().collect();
+        let targets: Vec<ContainerAddress> = networks[0].remote_targets().collect();
         assert_eq!(targets.len(), 2);
         // There is no address left for the other one.
         let addresses = BTreeMap::from([(targets[0], "240.16.0.1".parse().unwrap())]);

@@ -116,12 +116,12 @@ impl Prober {
         let Some(socket) = &self.socket else { return false };
         let before: Vec<SocketAddr> = self.closed.keys().copied().collect();
 
-        self.closed.retain(|target, silent| {
-            *silent += u8::from(targets.contains(target));
-            *silent <= SILENT_ROUNDS
+        self.closed.retain(|target, unanswered| {
+            *unanswered += u8::from(targets.contains(target));
+            *unanswered <= SILENT_ROUNDS
         });
-        for some in Vec::from_iter(targets).chunks(MAX_UNREAD) {
-            for &&target in some {
+        for batch in Vec::from_iter(targets).chunks(MAX_UNREAD) {
+            for &&target in batch {
                 // A permission error comes from this host's firewall. After other errors, the port just gets no reply,
                 // and counts as open.
                 if socket.send(target).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {

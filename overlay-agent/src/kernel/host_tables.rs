@@ -50,7 +50,7 @@ impl KernelTables {
     pub(super) fn open() -> Result<Self, KernelError> {
         let socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open a netlink socket", &error))?;
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        upgrade::take_over_firewall(&mut firewall)?;
+        upgrade::migrate_firewall(&mut firewall)?;
         Ok(Self { linux: Linux::open(None)?, socket, firewall })
     }
 }

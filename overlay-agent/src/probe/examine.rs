@@ -52,7 +52,7 @@ impl Plan {
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
-        for host in running.filter(|host| !upgrade::is_first_version(host.record.version.as_deref())) {
+        for host in running.filter(|host| !upgrade::is_before_0_2_0(host.record.version.as_deref())) {
             let count = targets.len();
             for (vni, network) in local {
                 if let Some(record) = host.networks.get(vni) {

@@ -53,10 +53,10 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
 pub(crate) async fn answers(
     sockets: Arc<dyn ProbeSockets>,
     address: IpAddr,
-    others: Vec<Destination>,
+    fallbacks: Vec<Destination>,
     timeout: Duration,
 ) -> bool {
-    let delayed = others.into_iter().map(|destination| (destination, INTERVAL));
+    let delayed = fallbacks.into_iter().map(|destination| (destination, INTERVAL));
     let mut pings = JoinSet::new();
     for (destination, delay) in delayed.chain([(address.into(), Duration::ZERO)]) {
         let sockets = sockets.clone();

@@ -106,8 +106,9 @@ impl Planner {
             !required.contains_key(key) && !is_kept
         });
         plan.changes = stale.map(|key| (*key, PeerChange { remove: true, ..PeerChange::default() })).collect();
-        plan.changes
-            .extend(required.into_iter().filter_map(|(key, change)| Some((key, without(change, peers.get(&key))?))));
+        plan.changes.extend(
+            required.into_iter().filter_map(|(key, change)| Some((key, without_unchanged(change, peers.get(&key))?))),
+        );
         plan
     }
 
@@ -173,7 +174,7 @@ const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
 }
 
 /// Removes the settings that the peer already has from a change. Returns `None` if nothing is left to change.
-fn without(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
+fn without_unchanged(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
     let Some(peer) = peer else { return Some(change) };
     change.preshared_key = change.preshared_key.filter(|key| *key != peer.preshared_key);
     change.keepalive = change.keepalive.filter(|seconds| *seconds != peer.keepalive);

@@ -51,7 +51,7 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
-                if let Some(check) = self.last_status.take_if(|check| check.vni == network.vni) {
+                if let Some(check) = self.last_status_check.take_if(|check| check.vni == network.vni) {
                     self.cluster.claim_in_advance(&check);
                     // Write the claim's file at once, because `cnm network rm` releases the claim by deleting that
                     // file.
@@ -131,7 +131,7 @@ impl Agent<'_> {
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
             let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
-            self.last_status = if can_claim_later { Some(check.clone()) } else { None };
+            self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
 
             self.prepare(check, host_subnets.as_ref());
         }
@@ -140,19 +140,19 @@ impl Agent<'_> {
 
     /// Claims host subnets in the `ingress` networks whose containers were connected before the agent's first start.
     /// Returns whether there were any such networks.
-    pub(super) fn adopt_ingress_networks(&mut self) -> bool {
+    pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         if !self.cluster.is_published() {
             return false;
         }
 
-        let mut has_adopted = false;
+        let mut has_claimed = false;
         for check in std::mem::take(&mut self.process.ingress_checks).into_values() {
             if self.cluster.claim_for_containers(&check) {
                 self.prepare(&check, self.cluster.host_subnets(check.vni).as_ref());
-                has_adopted = true;
+                has_claimed = true;
             }
         }
-        has_adopted
+        has_claimed
     }
 
     /// Prepares this host for the containers of an accepted network.

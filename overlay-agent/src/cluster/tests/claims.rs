@@ -14,7 +14,7 @@ use crate::networks::Endpoint;
 const DAY: u64 = 24 * 3600;
 
 /// Returns the request that the plugin sends before it connects a container: `/26` host subnets in a `/18` subnet.
-pub(super) fn question(lab: &Lab, host: usize) -> Check {
+pub(super) fn check_request(lab: &Lab, host: usize) -> Check {
     let subnet: IpNet = "10.128.0.0/18".parse().unwrap();
     let mut definition = definition(7);
     definition.subnets = BTreeSet::from([subnet]);
@@ -33,9 +33,9 @@ pub(super) fn question(lab: &Lab, host: usize) -> Check {
 }
 
 impl Lab {
-    /// Asks for the parts of a host as ADD does, and waits for the answer.
-    async fn parts(&mut self, host: usize) -> Result<HostSubnets, String> {
-        let check = question(self, host);
+    /// Asks for the host subnets of a host as ADD does, and waits for the answer.
+    async fn subnets(&mut self, host: usize) -> Result<HostSubnets, String> {
+        let check = check_request(self, host);
         self.ask(host, &check).await
     }
 
@@ -50,9 +50,9 @@ impl Lab {
         }
     }
 
-    /// Connects a container with the first free address of the host's parts.
+    /// Connects a container with the first free address of the host's host subnets.
     async fn connect(&mut self, host: usize, number: u16) -> Result<String, String> {
-        let own = self.parts(host).await?;
+        let own = self.subnets(host).await?;
         let local = self.hosts[host].local.get(&7).map(|network| &network.endpoints);
         let used: BTreeSet<_> =
             local.into_iter().flat_map(BTreeMap::values).flat_map(|one| one.addresses.clone()).collect();
@@ -71,12 +71,12 @@ impl Lab {
         Ok(address.to_string())
     }
 
-    /// Returns the parts that the hosts with these numbers have, each once.
-    async fn distinct_parts(&mut self, hosts: impl Iterator<Item = usize>) -> BTreeSet<IpNet> {
+    /// Returns the host subnets that the hosts with these numbers have, each once.
+    async fn distinct_subnets(&mut self, hosts: impl Iterator<Item = usize>) -> BTreeSet<IpNet> {
         let mut all = BTreeSet::new();
         for host in hosts {
-            for part in self.parts(host).await.unwrap().subnets {
-                assert!(all.insert(part), "host{host} has the part {part} of another host");
+            for subnet in self.subnets(host).await.unwrap().subnets {
+                assert!(all.insert(subnet), "host{host} has the subnet {subnet} of another host");
             }
         }
         all
@@ -89,31 +89,31 @@ fn question_definition() -> crate::networks::LinkSettings {
     definition
 }
 
-fn texts(parts: &HostSubnets) -> Vec<String> {
-    parts.subnets.iter().map(ToString::to_string).collect()
+fn texts(subnets: &HostSubnets) -> Vec<String> {
+    subnets.subnets.iter().map(ToString::to_string).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_gets_the_part_that_its_address_selects_after_a_second_and_then_at_once() {
+async fn a_host_gets_the_subnet_that_its_address_selects_after_a_second_and_then_at_once() {
     let mut lab = Lab::new(3).await;
     lab.run(SECOND * 2).await;
     let start = tokio::time::Instant::now();
-    let own = lab.parts(1).await.unwrap();
+    let own = lab.subnets(1).await.unwrap();
     assert_eq!((texts(&own), own.gateways), (vec!["10.128.0.128/26".into()], ["10.128.0.129".parse().unwrap()].into()));
     assert!((SECOND..SECOND * 2).contains(&start.elapsed()));
     let start = tokio::time::Instant::now();
-    lab.parts(1).await.unwrap();
+    lab.subnets(1).await.unwrap();
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn hosts_whose_addresses_end_alike_get_different_parts() {
+async fn hosts_whose_addresses_end_alike_get_different_subnets() {
     claim_with_addresses_that_end_alike(5).await;
 }
 
 mod scale {
     #[tokio::test(start_paused = true)]
-    async fn many_hosts_whose_addresses_end_alike_get_different_parts() {
+    async fn many_hosts_whose_addresses_end_alike_get_different_subnets() {
         super::claim_with_addresses_that_end_alike(25).await;
     }
 }
@@ -124,7 +124,7 @@ async fn claim_with_addresses_that_end_alike(hosts: u16) {
         let mut lab = Lab::with_addresses(hosts, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
         lab.run(SECOND * seeds).await;
         // All at the same time.
-        let checks: Vec<_> = (0..count).map(|host| question(&lab, host)).collect();
+        let checks: Vec<_> = (0..count).map(|host| check_request(&lab, host)).collect();
         let start = tokio::time::Instant::now();
         let mut open: BTreeSet<usize> = (0..count).collect();
         while !open.is_empty() {
@@ -134,14 +134,14 @@ async fn claim_with_addresses_that_end_alike(hosts: u16) {
                 }
             }
             lab.run(Duration::from_millis(20)).await;
-            assert!(start.elapsed() < SECOND * 4, "{open:?} have no part");
+            assert!(start.elapsed() < SECOND * 4, "{open:?} have no subnet");
         }
-        assert_eq!(lab.distinct_parts(0..count).await.len(), count);
+        assert_eq!(lab.distinct_subnets(0..count).await.len(), count);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_partition_the_later_claim_gets_another_part() {
+async fn after_a_partition_the_later_claim_gets_another_subnet() {
     let mut lab = Lab::with_addresses(4, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     lab.run(SECOND * 2).await;
     lab.cut_between(0..2, 2..4, true);
@@ -151,7 +151,7 @@ async fn after_a_partition_the_later_claim_gets_another_part() {
     assert_eq!(lab.connect(2, 1).await.unwrap(), first, "the hosts do not hear each other");
     lab.cut_between(0..2, 2..4, false);
     lab.run(SECOND * 10).await;
-    let (kept, new) = (lab.parts(0).await.unwrap(), lab.parts(2).await.unwrap());
+    let (kept, new) = (lab.subnets(0).await.unwrap(), lab.subnets(2).await.unwrap());
     assert_eq!(texts(&kept), ["10.128.1.64/26"]);
     assert_eq!(texts(&new), ["10.128.1.128/26"]);
     // The bridge keeps its address as long as it has containers.
@@ -167,22 +167,22 @@ async fn after_a_partition_the_later_claim_gets_another_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_whose_part_is_full_gets_another_one() {
+async fn a_host_whose_subnet_is_full_gets_another_one() {
     let mut lab = Lab::new(2).await;
     lab.run(SECOND * 2).await;
     let mut addresses = BTreeSet::new();
     for number in 0..150 {
         assert!(addresses.insert(lab.connect(0, number).await.unwrap()));
     }
-    assert_eq!(texts(&lab.parts(0).await.unwrap()), ["10.128.0.64/26", "10.128.0.128/26", "10.128.0.192/26"]);
+    assert_eq!(texts(&lab.subnets(0).await.unwrap()), ["10.128.0.64/26", "10.128.0.128/26", "10.128.0.192/26"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_part_of_a_silent_host_is_free_after_30_days_also_for_hosts_that_never_heard_it() {
+async fn the_subnet_of_an_unreachable_host_is_free_after_30_days_also_for_hosts_that_never_met_it() {
     let mut lab = Lab::with_addresses(4, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     lab.hosts[3].agent = None;
     lab.run(SECOND * 2).await;
-    let part = lab.parts(2).await.unwrap().subnets;
+    let subnet = lab.subnets(2).await.unwrap().subnets;
     lab.run(SECOND).await;
     let mut returned = saved_state(lab.agent(2));
     lab.hosts[2].agent = None;
@@ -190,7 +190,7 @@ async fn the_part_of_a_silent_host_is_free_after_30_days_also_for_hosts_that_nev
     lab.run(SECOND * 60).await;
     lab.start(3, KEY).await;
     lab.run(SECOND * 3).await;
-    assert_ne!(lab.parts(3).await.unwrap().subnets, part);
+    assert_ne!(lab.subnets(3).await.unwrap().subnets, subnet);
     // As if 31 days had passed.
     for host in [0, 1, 3] {
         let agent = lab.agent(host);
@@ -198,33 +198,33 @@ async fn the_part_of_a_silent_host_is_free_after_30_days_also_for_hosts_that_nev
         agent.claims.networks.values_mut().for_each(|own| own.used -= 31 * DAY);
     }
     lab.run(SECOND * 3).await;
-    assert_eq!(lab.parts(3).await.unwrap().subnets, part);
+    assert_eq!(lab.subnets(3).await.unwrap().subnets, subnet);
     // The host returns, and does not get its host subnet back.
     returned.claims.values_mut().for_each(|own| own.used -= 31 * DAY);
     lab.hosts[2].state = returned;
     lab.start(2, KEY).await;
     assert_eq!(*lab.agent(2).claims(), BTreeMap::new());
     lab.run(SECOND * 2).await;
-    assert_ne!(lab.parts(2).await.unwrap().subnets, part);
+    assert_ne!(lab.subnets(2).await.unwrap().subnets, subnet);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_host_keeps_its_part_and_a_removed_network_frees_it() {
+async fn a_restarted_host_keeps_its_subnet_and_a_removed_network_frees_it() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     lab.run(SECOND * 2).await;
-    let part = lab.parts(1).await.unwrap().subnets;
+    let subnet = lab.subnets(1).await.unwrap().subnets;
     lab.start(1, KEY).await;
-    assert_eq!(lab.parts(1).await.unwrap().subnets, part);
+    assert_eq!(lab.subnets(1).await.unwrap().subnets, subnet);
     lab.run(SECOND * 3).await;
-    assert_ne!(lab.parts(0).await.unwrap().subnets, part);
+    assert_ne!(lab.subnets(0).await.unwrap().subnets, subnet);
     lab.agent(1).release(7);
     lab.agent(0).release(7);
     lab.run(SECOND).await;
-    assert_eq!(lab.parts(2).await.unwrap().subnets, part);
+    assert_eq!(lab.subnets(2).await.unwrap().subnets, subnet);
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_that_0_1_0_beta_has_connected_keep_their_part() {
+async fn containers_that_0_1_0_beta_has_connected_keep_their_subnet() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     let gateway = Endpoint { addresses: ["10.128.1.65".parse().unwrap()].into(), ..Endpoint::default() };
     lab.create(1, 7, []).await;
@@ -234,8 +234,8 @@ async fn containers_that_0_1_0_beta_has_connected_keep_their_part() {
     network.endpoints.insert(mac(7, 1, 1000), gateway);
     lab.publish(1).await;
     lab.run(SECOND * 2).await;
-    assert_eq!(texts(&lab.parts(0).await.unwrap()), ["10.128.1.128/26"]);
-    assert_eq!(texts(&lab.parts(1).await.unwrap()), ["10.128.1.64/26"]);
+    assert_eq!(texts(&lab.subnets(0).await.unwrap()), ["10.128.1.128/26"]);
+    assert_eq!(texts(&lab.subnets(1).await.unwrap()), ["10.128.1.64/26"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -244,7 +244,7 @@ async fn a_requested_address_of_another_host_is_refused() {
     lab.run(SECOND * 2).await;
     let address = lab.connect(1, 1).await.unwrap();
     lab.run(SECOND).await;
-    let check = Check { requested: [address.parse().unwrap()].into(), ..question(&lab, 0) };
+    let check = Check { requested: [address.parse().unwrap()].into(), ..check_request(&lab, 0) };
     let error = lab.ask(0, &check).await.unwrap_err();
     assert_eq!(error, format!("network network7 (VNI 7): {address} belongs to web on host1"));
     // A container that was stopped a moment ago.
@@ -254,12 +254,12 @@ async fn a_requested_address_of_another_host_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_parts_can_be_taken() {
+async fn all_subnets_can_be_taken() {
     let mut lab = Lab::new(3).await;
     lab.run(SECOND * 2).await;
     let subnet: IpNet = "10.128.0.0/18".parse().unwrap();
     for host in 0..3 {
-        let check = Check { host_prefixes: [(subnet, 19)].into(), ..question(&lab, host) };
+        let check = Check { host_prefixes: [(subnet, 19)].into(), ..check_request(&lab, host) };
         let answer = lab.ask(host, &check).await;
         assert_eq!(answer.is_ok(), host < 2, "{answer:?}");
     }
@@ -293,7 +293,7 @@ async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_of_a_virtual_machine_get_different_parts() {
+async fn copies_of_a_virtual_machine_get_different_subnets() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
     let copy = new_state();
     for host in 0..3 {
@@ -302,5 +302,5 @@ async fn copies_of_a_virtual_machine_get_different_parts() {
         lab.start(host, KEY).await;
     }
     lab.run(SECOND * 2).await;
-    assert_eq!(lab.distinct_parts(0..3).await.len(), 3);
+    assert_eq!(lab.distinct_subnets(0..3).await.len(), 3);
 }

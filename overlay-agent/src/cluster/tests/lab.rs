@@ -19,7 +19,7 @@ use crate::transport::lan::Lan;
 pub(super) const KEY: &str = "key = 'AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8='";
 
 /// A host with its containers and its agent. The containers stay when the agent is stopped.
-pub(super) struct Host {
+pub(super) struct LabHost {
     pub(super) address: SocketAddr,
     pub(super) local: BTreeMap<Vni, LocalNetwork>,
     pub(super) agent: Option<Cluster>,
@@ -30,7 +30,7 @@ pub(super) struct Host {
 /// All hosts. The first two are the seeds.
 pub(super) struct Lab {
     pub(super) lan: Lan,
-    pub(super) hosts: Vec<Host>,
+    pub(super) hosts: Vec<LabHost>,
 }
 
 impl Lab {
@@ -41,7 +41,8 @@ impl Lab {
 
     /// Starts agents on hosts with other addresses.
     pub(super) async fn with_addresses(hosts: u16, address: fn(u16) -> SocketAddr) -> Self {
-        let host = |number| Host { address: address(number), local: BTreeMap::new(), agent: None, state: new_state() };
+        let host =
+            |number| LabHost { address: address(number), local: BTreeMap::new(), agent: None, state: new_state() };
         let mut lab = Self { lan: Lan::new(0), hosts: (0..hosts).map(host).collect() };
         for number in 0..lab.hosts.len() {
             lab.start(number, KEY).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent_protocol::OverlayDefinition;
 
 use super::SECOND;
-use super::lab::{Host, KEY, Lab, definition, new_state};
+use super::lab::{KEY, Lab, LabHost, definition, new_state};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::host::{OwnAddresses, tunnel_address};
@@ -19,7 +19,7 @@ const PRIVATE: ([u8; 4], u16) = ([192, 168, 1, 2], 4794);
 fn add_host(lab: &mut Lab) -> usize {
     let state = new_state();
     let address = SocketAddr::new(tunnel_address(state.id).into(), 4794);
-    lab.hosts.push(Host { address, local: BTreeMap::new(), agent: None, state });
+    lab.hosts.push(LabHost { address, local: BTreeMap::new(), agent: None, state });
     lab.hosts.len() - 1
 }
 

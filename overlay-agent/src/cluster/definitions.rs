@@ -29,7 +29,7 @@ use agent_protocol::OverlayDefinition;
 
 use super::Cluster;
 use super::catalog::{Catalog, safety};
-use super::definition::Difference;
+use super::compatibility::Difference;
 use super::members::Members;
 use super::records::Member;
 use crate::clock::unix_time;
@@ -43,7 +43,7 @@ impl Cluster {
         if network.version.is_some() {
             self.members.catalog.set(&network.name, Some(network.clone()));
         } else {
-            self.members.catalog.add_old(network.clone());
+            self.members.catalog.add_preexisting(network.clone());
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
         }
         self.claims.define(network, unix_time());
