@@ -5,12 +5,12 @@ use std::time::Duration;
 use agent_protocol::{Check, HostSubnets};
 use system::message::short_list;
 
-use super::claims::{Claims, Exhausted};
 use super::compatibility;
 use super::members::Members;
 use super::problems::find_covered_host;
 use super::records::{KnownHost, Member};
-use super::usage::Usage;
+use super::subnets::claims::{Claims, Exhausted};
+use super::subnets::usage::Usage;
 use crate::problem::{Problem, network_problem};
 
 /// How long the agent may delay its response to ADD. The plugin gives up after five seconds.

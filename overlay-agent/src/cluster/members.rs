@@ -13,12 +13,12 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::catalog::Catalog;
-use super::claims::Competition;
-use super::instance::Instance;
+use super::gossip::instance::Instance;
+use super::gossip::replicas::{REPORT_TIMEOUT, Replicas};
+use super::gossip::seeds::Seeds;
 use super::known_hosts::{KnownHosts, LISTED};
 use super::records::{HostRecord, KnownHost, Member};
-use super::replicas::{REPORT_TIMEOUT, Replicas};
-use super::seeds::Seeds;
+use super::subnets::claims::Competition;
 use crate::clock::{STALE_TIME, unix_time};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses, tunnel_address};

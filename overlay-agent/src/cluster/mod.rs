@@ -5,27 +5,20 @@
 
 mod admission;
 mod catalog;
-mod claims;
 mod compatibility;
 mod definitions;
-mod endpoint_entries;
-mod ingress;
-mod instance;
+mod gossip;
 mod known_hosts;
 mod members;
 mod merge;
 mod problems;
-mod push;
 mod records;
 mod removal;
-mod replicas;
-mod schedule;
-mod seeds;
+mod subnets;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod tunnels;
-mod usage;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,13 +39,13 @@ use crate::wireguard::{Tunnel, TunnelHost};
 use admission::ADMISSION_TIMEOUT;
 pub use admission::Admission;
 pub use catalog::Catalog;
-pub use claims::OwnClaim;
-use claims::{Claims, Settled};
+use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
 use known_hosts::KnownHosts;
 pub use members::Members;
 pub use records::KnownHost;
 pub(crate) use records::Member;
-use schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
+pub use subnets::claims::OwnClaim;
+use subnets::claims::{Claims, Settled};
 use subscriptions::{JOIN_TIMEOUT, ReadScope, Subscriptions};
 pub use view::Changes;
 use view::View;
@@ -374,7 +367,7 @@ impl Cluster {
     /// Returns this host's networks with `ingress`.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
-        claims.map(|(vni, claim)| (vni, ingress::ingress_subnet(claim))).collect()
+        claims.map(|(vni, claim)| (vni, subnets::ingress::ingress_subnet(claim))).collect()
     }
 
     /// Returns the other hosts with WireGuard, including unreachable hosts.

@@ -9,14 +9,14 @@ use rand::seq::IndexedRandom;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::claims::Claims;
-use super::endpoint_entries::encode_endpoints;
-use super::ingress::ingress_subnet;
-use super::instance::Instance;
+use super::gossip::endpoint_entries::encode_endpoints;
+use super::gossip::instance::Instance;
 use super::members::Members;
 use super::merge::number_endpoints;
 use super::records::{Endpoints, Member, NetworkRecord};
-use super::usage::{ClusterAddresses, Usage};
+use super::subnets::claims::Claims;
+use super::subnets::ingress::ingress_subnet;
+use super::subnets::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 

@@ -20,7 +20,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 type Addresses = BTreeMap<String, Option<SocketAddr>>;
 
 /// The seeds, and the task that contacts them.
-pub(super) struct Seeds {
+pub(in crate::cluster) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
     /// When each seed was added by a reload of the configuration.
@@ -30,7 +30,7 @@ pub(super) struct Seeds {
 
 impl Seeds {
     /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped.
-    pub(super) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
+    pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());
         let mut task = JoinSet::new();
@@ -38,24 +38,24 @@ impl Seeds {
         Self { names, addresses, added: BTreeMap::new(), _task: task }
     }
 
-    pub(super) fn replace(&mut self, names: Vec<String>) {
+    pub(in crate::cluster) fn replace(&mut self, names: Vec<String>) {
         let previous = self.names.send_replace(names.clone());
         self.added.retain(|name, _| names.contains(name));
         self.added.extend(names.into_iter().filter(|name| !previous.contains(name)).map(|name| (name, Instant::now())));
     }
 
     /// Whether a reload of the configuration has added the seed `name` within the last `time`.
-    pub(super) fn was_added_within(&self, name: &str, time: Duration) -> bool {
+    pub(in crate::cluster) fn was_added_within(&self, name: &str, time: Duration) -> bool {
         self.added.get(name).is_some_and(|added| added.elapsed() < time)
     }
 
     /// Returns the result of the DNS lookup of each seed.
-    pub(super) fn resolved(&self) -> Addresses {
+    pub(in crate::cluster) fn resolved(&self) -> Addresses {
         self.addresses.borrow().clone()
     }
 
     /// Returns the addresses of the seeds, in the order of the configuration.
-    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+    pub(in crate::cluster) fn addresses(&self) -> Vec<SocketAddr> {
         let addresses = self.addresses.borrow();
         self.names.borrow().iter().filter_map(|name| *addresses.get(name)?).collect()
     }

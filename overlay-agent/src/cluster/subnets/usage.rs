@@ -6,20 +6,20 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::Mac;
 
-use super::records::Endpoints;
+use crate::cluster::records::Endpoints;
 use crate::networks::LocalNetwork;
 
 /// The used addresses of one network.
-pub(super) struct Usage<'a> {
+pub(in crate::cluster) struct Usage<'a> {
     /// The network on this host, if it exists.
-    pub(super) local: Option<&'a LocalNetwork>,
+    pub(in crate::cluster) local: Option<&'a LocalNetwork>,
     /// How many containers were admitted that the kernel does not show yet.
-    pub(super) admitted: usize,
-    pub(super) cluster: ClusterAddresses<'a>,
+    pub(in crate::cluster) admitted: usize,
+    pub(in crate::cluster) cluster: ClusterAddresses<'a>,
 }
 
 /// Where the addresses of the other hosts are found.
-pub(super) enum ClusterAddresses<'a> {
+pub(in crate::cluster) enum ClusterAddresses<'a> {
     /// In the index of all addresses in the network, which includes this host's addresses.
     Index(&'a HashSet<IpAddr>),
     /// In the endpoints of each host. Used when the view has no index, for example because of a duplicate address.
@@ -28,19 +28,19 @@ pub(super) enum ClusterAddresses<'a> {
 
 impl Usage<'_> {
     /// Returns the address of this host's bridge in a subnet.
-    pub(super) fn gateway(&self, subnet: IpNet) -> Option<IpAddr> {
+    pub(in crate::cluster) fn gateway(&self, subnet: IpNet) -> Option<IpAddr> {
         self.local?.gateways().find(|address| subnet.contains(address))
     }
 
     /// Returns the MAC address of this host's gateway, which its containers have in their ARP caches.
-    pub(super) fn gateway_mac(&self) -> Option<Mac> {
+    pub(in crate::cluster) fn gateway_mac(&self) -> Option<Mac> {
         let (mac, _) =
             self.local?.endpoints.iter().find(|(mac, endpoint)| endpoint.is_gateway() && mac.is_of_gateway())?;
         Some(*mac)
     }
 
     /// Returns the addresses in a host subnet that containers on other hosts have.
-    pub(super) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
+    pub(in crate::cluster) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
         let mut addresses: Vec<IpAddr> = match &self.cluster {
             // Iterate over the host subnet if it is smaller than the index, which may have many thousands of addresses.
             ClusterAddresses::Index(index) if capacity(subnet) < index.len() as u128 => {
@@ -61,13 +61,13 @@ impl Usage<'_> {
     }
 
     /// Returns the number of addresses of a host subnet that no endpoint has.
-    pub(super) fn count_free(&self, subnet: IpNet) -> u128 {
+    pub(in crate::cluster) fn count_free(&self, subnet: IpNet) -> u128 {
         let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
         capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)
     }
 
     /// Returns the number of addresses that may have been assigned although the kernel does not show them yet.
-    pub(super) fn count_pending(&self) -> u128 {
+    pub(in crate::cluster) fn count_pending(&self) -> u128 {
         // Reserve an address for the gateway, which the bridge only gets with the first container.
         let lacks_gateway = self.local.is_none_or(|network| network.gateways().next().is_none());
         self.admitted as u128 + u128::from(lacks_gateway)
@@ -80,7 +80,7 @@ impl Usage<'_> {
 }
 
 /// Returns the number of addresses of a host subnet that endpoints can have, including the gateway.
-pub(super) fn capacity(subnet: IpNet) -> u128 {
+pub(in crate::cluster) fn capacity(subnet: IpNet) -> u128 {
     let bits = u32::from(subnet.max_prefix_len() - subnet.prefix_len());
     1_u128.checked_shl(bits).unwrap_or(u128::MAX).saturating_sub(2)
 }

@@ -24,7 +24,7 @@ const MAX_DELTA_BYTES: usize = 60_000;
 
 /// Encodes this host's changes since the version `after` as a chitchat ACK. Returns `None` if they do not fit into one
 /// message.
-pub(super) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
+pub(in crate::cluster) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
     let mut delta = vec![NODE];
     state.chitchat_id().serialize(&mut delta);
     state.last_gc_version().serialize(&mut delta);

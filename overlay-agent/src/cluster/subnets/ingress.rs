@@ -9,14 +9,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::{IpNet, Ipv4Net};
 use model::{Family, ingress_addresses};
 
-use super::records::Claim;
+use crate::cluster::records::Claim;
 
 /// The maximum number of bits in an ingress address that identify the host. At least 8 bits remain for the containers.
 const MAX_HOST_BITS: u8 = 20;
 
 /// Returns a host's range of IPv4 ingress addresses in a network, or `None` if the network lacks `ingress`, or the host
 /// has no host subnet.
-pub(super) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
+pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     if !claim.network.ingress {
         return None;
     }

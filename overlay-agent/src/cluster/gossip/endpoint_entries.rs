@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chitchat::NodeState;
 use model::Mac;
 
-use super::records::{EndpointRecord, Endpoints, decode, encode};
+use crate::cluster::records::{EndpointRecord, Endpoints, decode, encode};
 use crate::networks::Endpoint;
 
 /// The maximum size of an endpoint that is sent as one entry, in bytes. A chitchat message holds 65,507 bytes.
@@ -24,12 +24,12 @@ fn key(mac: Mac, number: usize) -> String {
 }
 
 /// Returns the MAC address of the endpoint to which the entry with this key belongs.
-pub(super) fn mac_of_key(key: &str) -> Option<Mac> {
+pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
     key.split(' ').next()?.parse().ok()
 }
 
 /// Returns the entries of a host's endpoints in the gossip instance of their network.
-pub(super) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
+pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
     for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
         if whole.len() <= MAX_BYTES {
@@ -59,7 +59,7 @@ fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
 }
 
 /// Reassembles an endpoint from its entries. Returns `None` if the host has no endpoint with this MAC address.
-pub(super) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
+pub(in crate::cluster) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
     let mut parts = (0..).map_while(|number| decode::<EndpointRecord>(state.get(&key(mac, number))?));
     let mut record = parts.next()?;
     for EndpointRecord { endpoint, .. } in parts {

@@ -17,9 +17,9 @@ use model::{Mac, other_parts, preferred_part};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::known_hosts::KnownHosts;
-use super::records::{CLAIM_LIFETIME, Claim, KnownHost};
 use super::usage::{Usage, capacity};
+use crate::cluster::known_hosts::KnownHosts;
+use crate::cluster::records::{CLAIM_LIFETIME, Claim, KnownHost};
 use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
@@ -31,8 +31,8 @@ const USED_INTERVAL: u64 = 3600;
 
 /// This host's claims on host subnets, in all networks.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
-    pub(super) networks: BTreeMap<Vni, OwnClaim>,
+pub(in crate::cluster) struct Claims {
+    pub(in crate::cluster) networks: BTreeMap<Vni, OwnClaim>,
     /// When the host subnets that are not in use yet were announced.
     announced: HashMap<(Vni, IpNet), Instant>,
 }
@@ -41,17 +41,17 @@ pub(super) struct Claims {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
-    pub(super) claim: Claim,
+    pub(in crate::cluster) claim: Claim,
     /// When this host last had a container in the network (Unix time), in steps of an hour.
-    pub(super) used: u64,
+    pub(in crate::cluster) used: u64,
 }
 
 /// Everything that decides who gets a host subnet: this host's identity, the other hosts' claims, and the current time.
-pub(super) struct Competition<'a> {
-    pub(super) own_id: HostId,
-    pub(super) own_address: SocketAddr,
-    pub(super) rivals: &'a KnownHosts,
-    pub(super) unix_time: u64,
+pub(in crate::cluster) struct Competition<'a> {
+    pub(in crate::cluster) own_id: HostId,
+    pub(in crate::cluster) own_address: SocketAddr,
+    pub(in crate::cluster) rivals: &'a KnownHosts,
+    pub(in crate::cluster) unix_time: u64,
 }
 
 /// The order of claims. If several hosts have claimed one host subnet, it belongs to the host with the lowest rank.
@@ -65,11 +65,11 @@ struct Rank {
 
 /// The error that no host subnet of this subnet is free.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Exhausted(pub(super) IpNet);
+pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
 /// The outcome of a claim on a host subnet.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Settled {
+pub(in crate::cluster) enum Settled {
     /// No host has contradicted the claim, so the subnet is in use.
     Won,
     /// Another host has won the subnet before this host began to use it.
@@ -86,20 +86,20 @@ impl OwnClaim {
 }
 
 impl Claims {
-    pub(super) fn new(networks: BTreeMap<Vni, OwnClaim>) -> Self {
+    pub(in crate::cluster) fn new(networks: BTreeMap<Vni, OwnClaim>) -> Self {
         Self { networks, announced: HashMap::new() }
     }
 
-    pub(super) fn get(&self, vni: Vni) -> Option<&Claim> {
+    pub(in crate::cluster) fn get(&self, vni: Vni) -> Option<&Claim> {
         self.networks.get(&vni).map(|own_claim| &own_claim.claim)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Vni, &Claim)> {
+    pub(in crate::cluster) fn iter(&self) -> impl Iterator<Item = (Vni, &Claim)> {
         self.networks.iter().map(|(vni, own_claim)| (*vni, &own_claim.claim))
     }
 
     /// Sets the definition of a network, without claiming a host subnet.
-    pub(super) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
+    pub(in crate::cluster) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
         let own_claim = self.networks.entry(network.vni).or_insert(OwnClaim { claim, used: unix_time });
         own_claim.claim.network = network;
@@ -108,7 +108,7 @@ impl Claims {
 
     /// Claims a new host subnet in each subnet where this host has none, or is running out of addresses. Host subnets
     /// that the request sets explicitly are in use at once. Returns whether the claim has changed.
-    pub(super) fn claim(
+    pub(in crate::cluster) fn claim(
         &mut self,
         check: &Check,
         usage: &Usage<'_>,
@@ -165,7 +165,7 @@ impl Claims {
     }
 
     /// Records that all claims were sent to the other hosts, which starts the [`CLAIM_TIME`] of new claims.
-    pub(super) fn mark_announced(&mut self, now: Instant) {
+    pub(in crate::cluster) fn mark_announced(&mut self, now: Instant) {
         for (vni, own_claim) in &self.networks {
             for (host_subnet, _) in own_claim.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
                 self.announced.entry((*vni, *host_subnet)).or_insert(now);
@@ -175,7 +175,7 @@ impl Claims {
 
     /// Replaces the host subnets that belong to other hosts, and begins to use the new host subnets that no host has
     /// contradicted.
-    pub(super) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
+    pub(in crate::cluster) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
             for (host_subnet, since) in claim.subnets.clone() {
@@ -212,7 +212,7 @@ impl Claims {
 
     /// Renews the claims in networks with containers, and deletes expired claims. Returns whether any claim has
     /// expired.
-    pub(super) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
+    pub(in crate::cluster) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
         let count = self.networks.len();
         self.networks.retain(|vni, own_claim| {
             if has_containers(*vni) && own_claim.used + USED_INTERVAL <= unix_time {
@@ -224,13 +224,13 @@ impl Claims {
     }
 
     /// Releases this host's claim in a network. Returns whether there was a claim.
-    pub(super) fn release(&mut self, vni: Vni) -> bool {
+    pub(in crate::cluster) fn release(&mut self, vni: Vni) -> bool {
         self.networks.remove(&vni).is_some()
     }
 
     /// Redates the claims that are older than `unix_time` to that time, so that they lose against hosts that have taken
     /// the same subnets meanwhile. Returns whether any claim was redated.
-    pub(super) fn demote(&mut self, unix_time: u64) -> bool {
+    pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
             if claim.subnets.values().flatten().any(|since| *since < unix_time) {
@@ -244,7 +244,7 @@ impl Claims {
     }
 
     /// Returns the host subnets that are in use in a network, with their gateways.
-    pub(super) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
+    pub(in crate::cluster) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
 
@@ -267,7 +267,7 @@ impl Claims {
 
     /// Whether each subnet has a free address for one more container. While a further host subnet is being claimed, the
     /// addresses of ADDs in progress count as used.
-    pub(super) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
+    pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
         let reserved = if in_use.len() < claim.subnets.len() { usage.count_pending() } else { 0 };
@@ -279,7 +279,7 @@ impl Claims {
     }
 
     /// Returns the host that began to use addresses of the `fixed` host subnet before this host did.
-    pub(super) fn earlier_claimant<'a>(
+    pub(in crate::cluster) fn earlier_claimant<'a>(
         &self,
         vni: Vni,
         fixed: IpNet,
@@ -334,7 +334,7 @@ impl Rank {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::usage::ClusterAddresses;
+    use crate::cluster::subnets::usage::ClusterAddresses;
     use crate::networks::LinkSettings;
 
     fn competition(rivals: &KnownHosts) -> Competition<'_> {

@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::endpoint_entries::{decode_endpoint, mac_of_key};
 use super::instance::{entries, is_complete, is_joining};
-use super::records::{ChangedEndpoints, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode};
 use super::schedule::CHECK_INTERVAL;
+use crate::cluster::records::{ChangedEndpoints, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode};
 use crate::networks::Vni;
 
 /// A host is not alive if no host has received a heartbeat from it for this time.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
 /// A host is reported as unreachable after this time without a heartbeat. A busy host, or one whose agent is restarted,
 /// exceeds [`HEARTBEAT_TIMEOUT`] now and then.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(in crate::cluster) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a host must be alive without a break until its agent has certainly had the time to answer a request.
 const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// The last heartbeats of a process that has ended arrive within this time, because other hosts pass them on.
@@ -28,11 +28,11 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 ///
 /// After a restart of an agent, the state of its old process is used until the new process has written everything. So
 /// its containers stay connected.
-pub(super) struct Replicas {
+pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
     /// Whether there are other hosts, and all their states have arrived.
-    pub(super) has_all_states: bool,
+    pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
 
@@ -85,67 +85,67 @@ struct Heartbeat {
 
 /// The result of [`Replicas::copy_endpoints`].
 #[derive(Default)]
-pub(super) struct Progress {
+pub(in crate::cluster) struct Progress {
     /// The hosts whose endpoints have changed.
-    pub(super) changed: Vec<(SocketAddr, ChangedEndpoints)>,
+    pub(in crate::cluster) changed: Vec<(SocketAddr, ChangedEndpoints)>,
     /// Hosts of the network that are alive, but whose endpoints have not arrived yet.
-    pub(super) missing: Vec<SocketAddr>,
+    pub(in crate::cluster) missing: Vec<SocketAddr>,
 }
 
 impl Replicas {
-    pub(super) fn new() -> Self {
+    pub(in crate::cluster) fn new() -> Self {
         let clock = Clock { now: Duration::ZERO, last: Instant::now() };
         Self { hosts: BTreeMap::new(), contacts: HashMap::new(), has_all_states: false, clock }
     }
 
     /// Returns all hosts that are not forgotten. The list may include a previous process of this host.
-    pub(super) fn hosts(&self) -> impl Iterator<Item = &Member> + Clone {
+    pub(in crate::cluster) fn hosts(&self) -> impl Iterator<Item = &Member> + Clone {
         self.hosts.values().map(|replica| &replica.host)
     }
 
     /// Returns the live hosts, except `this` host at its current or its previous address.
-    pub(super) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
+    pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
         let alive = self.hosts().filter(move |host| host.address != address && self.is_alive(host.address));
         alive.filter(move |host| host.record.id != id || self.outlives_relay_delay(host.address))
     }
 
-    pub(super) fn get(&self, address: SocketAddr) -> Option<&Member> {
+    pub(in crate::cluster) fn get(&self, address: SocketAddr) -> Option<&Member> {
         self.hosts.get(&address).map(|replica| &replica.host)
     }
 
     /// Returns the time since the last heartbeat of the host at `address` arrived, directly or relayed.
-    pub(super) fn heartbeat_age(&self, address: SocketAddr) -> Duration {
+    pub(in crate::cluster) fn heartbeat_age(&self, address: SocketAddr) -> Duration {
         self.contacts.get(&address).map_or(Duration::MAX, |contact| self.clock.now - contact.last_heartbeat)
     }
 
-    pub(super) fn is_alive(&self, address: SocketAddr) -> bool {
+    pub(in crate::cluster) fn is_alive(&self, address: SocketAddr) -> bool {
         self.heartbeat_age(address) < HEARTBEAT_TIMEOUT
     }
 
     /// Whether a host is alive, and has sent heartbeats for [`STEADY_AFTER`] without a break.
-    pub(super) fn is_steady(&self, address: SocketAddr) -> bool {
+    pub(in crate::cluster) fn is_steady(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
             && contact.alive_since.is_some_and(|since| contact.last_heartbeat >= since + STEADY_AFTER)
     }
 
     /// Returns how long this process has looked for heartbeats, without the times in which it was stopped.
-    pub(super) const fn listening_time(&self) -> Duration {
+    pub(in crate::cluster) const fn listening_time(&self) -> Duration {
         self.clock.now
     }
 
     /// Whether heartbeats from `address` have kept arriving for longer than other hosts relay the heartbeats of an
     /// ended process. If such a host has this host's id, it is a clone, and not this host at its previous address.
-    pub(super) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
+    pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
             && contact.first_heartbeat.is_some_and(|first| contact.last_heartbeat >= first + RELAYED_FOR)
     }
 
     /// Removes the state of a host until its next heartbeat.
-    pub(super) fn forget(&mut self, address: SocketAddr) {
+    pub(in crate::cluster) fn forget(&mut self, address: SocketAddr) {
         self.hosts.remove(&address);
         if let Some(contact) = self.contacts.get_mut(&address) {
             contact.forgotten = true;
@@ -154,7 +154,11 @@ impl Replicas {
 
     /// Copies the hosts and their networks from chitchat. Returns whether anything has
     /// changed.
-    pub(super) fn copy_hosts(&mut self, states: &BTreeMap<ChitchatId, NodeState>, own_generation: u64) -> bool {
+    pub(in crate::cluster) fn copy_hosts(
+        &mut self,
+        states: &BTreeMap<ChitchatId, NodeState>,
+        own_generation: u64,
+    ) -> bool {
         self.clock.advance();
         self.has_all_states = states.len() > 1;
 
@@ -227,7 +231,7 @@ impl Replicas {
     }
 
     /// Copies the endpoints of a network from chitchat, for the hosts in `only`, or for all hosts if that is `None`.
-    pub(super) fn copy_endpoints(
+    pub(in crate::cluster) fn copy_endpoints(
         &mut self,
         vni: Vni,
         states: &BTreeMap<ChitchatId, NodeState>,
@@ -263,7 +267,7 @@ impl Replicas {
     }
 
     /// Removes the endpoints of a network that this host has left.
-    pub(super) fn remove_endpoints(&mut self, vni: Vni) {
+    pub(in crate::cluster) fn remove_endpoints(&mut self, vni: Vni) {
         for replica in self.hosts.values_mut() {
             replica.host.endpoints.remove(&vni);
             replica.endpoints.remove(&vni);

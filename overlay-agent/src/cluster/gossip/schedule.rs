@@ -9,9 +9,9 @@ use tokio::time::{Instant, Interval};
 use crate::clock::ticks;
 
 /// How often the heartbeats of all hosts are checked.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the list of known hosts is updated from the live hosts.
-pub(super) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
+pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two messages with changes of this host.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a message with a new container address. It is short, because the container's packets get no
@@ -19,21 +19,21 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a container's change waits for the next plugins in the CNI chain, so that its names and ports are sent in
 /// one message.
-pub(super) const CHAIN_TIME: Duration = Duration::from_millis(20);
+pub(in crate::cluster) const CHAIN_TIME: Duration = Duration::from_millis(20);
 
 /// The timers for reading and writing the gossip state.
-pub(super) struct Schedule {
+pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
-    pub(super) wake: Arc<Notify>,
+    pub(in crate::cluster) wake: Arc<Notify>,
     ticks: Interval,
     /// When the states of all hosts were last read. `None`: they must be read now.
-    pub(super) checked: Option<Instant>,
+    pub(in crate::cluster) checked: Option<Instant>,
     /// When the list of known hosts was last updated. `None`: it must be updated now.
-    pub(super) remembered: Option<Instant>,
+    pub(in crate::cluster) remembered: Option<Instant>,
     /// When hosts that are not alive were last contacted.
-    pub(super) contacted: Instant,
+    pub(in crate::cluster) contacted: Instant,
     /// Whether this host has changed since it last wrote its state.
-    pub(super) needs_write: bool,
+    pub(in crate::cluster) needs_write: bool,
     /// The earliest time of the next write.
     next_write: Instant,
     last_write: Instant,
@@ -42,7 +42,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new() -> Self {
+    pub(in crate::cluster) fn new() -> Self {
         let ticks = ticks(CHECK_INTERVAL);
         let next_write = Instant::now() + WRITE_INTERVAL;
         Self {
@@ -59,7 +59,7 @@ impl Schedule {
     }
 
     /// Waits until something may be due. Can be cancelled.
-    pub(super) async fn wait(&mut self) {
+    pub(in crate::cluster) async fn wait(&mut self) {
         if self.checked.is_some() {
             tokio::select! {
                 () = self.wake.notified() => {}
@@ -69,29 +69,29 @@ impl Schedule {
         }
     }
 
-    pub(super) fn request_write(&mut self) {
+    pub(in crate::cluster) fn request_write(&mut self) {
         self.needs_write = true;
         self.wake.notify_one();
     }
 
     /// Delays the write for a changed container by [`CHAIN_TIME`], unless a write is requested already.
-    pub(super) fn wait_for_chained_plugins(&mut self) {
+    pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);
         }
     }
 
     /// Brings the next write forward without waiting for chained plugins, because a container has a new address.
-    pub(super) fn hurry(&mut self) {
+    pub(in crate::cluster) fn hurry(&mut self) {
         self.is_urgent = true;
         self.next_write = self.next_write.min(self.last_write + ADDRESS_INTERVAL);
     }
 
-    pub(super) fn is_write_due(&self) -> bool {
+    pub(in crate::cluster) fn is_write_due(&self) -> bool {
         self.needs_write && self.next_write <= Instant::now()
     }
 
-    pub(super) fn begin_write_interval(&mut self) {
+    pub(in crate::cluster) fn begin_write_interval(&mut self) {
         // After a new container's address, its names and ports follow soon, so allow the next write earlier.
         let interval = if std::mem::take(&mut self.is_urgent) { CHAIN_TIME } else { WRITE_INTERVAL };
         self.last_write = Instant::now();

@@ -35,7 +35,7 @@ const JOINING: &str = "joining";
 const MAX_EXCHANGES: usize = 100;
 
 /// What [`Instance::write`] has changed.
-pub(super) enum Written {
+pub(in crate::cluster) enum Written {
     Nothing,
     /// The whole state must be exchanged: these are the first entries of this process, or too many for one message.
     First,
@@ -44,7 +44,7 @@ pub(super) enum Written {
 }
 
 /// One gossip instance. It ends when it is dropped.
-pub(super) struct Instance {
+pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
     port: Port,
     number: u32,
@@ -57,7 +57,7 @@ pub(super) struct Instance {
 impl Instance {
     /// Starts an instance: number 0 for the hosts, otherwise the VNI of a network. `changed` is notified when another
     /// host has written entries.
-    pub(super) async fn start(
+    pub(in crate::cluster) async fn start(
         port: &Port,
         number: u32,
         address: SocketAddr,
@@ -94,22 +94,22 @@ impl Instance {
     }
 
     /// Returns the random number that distinguishes this instance from earlier instances on this host.
-    pub(super) fn generation(&self) -> u64 {
+    pub(in crate::cluster) fn generation(&self) -> u64 {
         self.chitchat.chitchat_id().generation_id
     }
 
     /// Returns the time since the start of the instance.
-    pub(super) fn age(&self) -> Duration {
+    pub(in crate::cluster) fn age(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Returns the hosts that have written entries since the last call.
-    pub(super) fn take_changed_hosts(&self) -> BTreeSet<SocketAddr> {
+    pub(in crate::cluster) fn take_changed_hosts(&self) -> BTreeSet<SocketAddr> {
         std::mem::take(&mut self.changed_hosts.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Sends what [`Instance::write`] has changed to other hosts.
-    pub(super) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
+    pub(in crate::cluster) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
             // A full exchange is needed, so that the hosts learn that this process exists.
@@ -119,13 +119,13 @@ impl Instance {
     }
 
     /// Exchanges the state with another host now, instead of at the next interval.
-    pub(super) fn gossip(&self, address: SocketAddr) {
+    pub(in crate::cluster) fn gossip(&self, address: SocketAddr) {
         // Ignore the error: it only means that the instance has ended.
         let _ = self.chitchat.gossip(address);
     }
 
     /// Whether chitchat's failure detector considers a host alive, and so gossips with it.
-    pub(super) async fn is_live(&self, address: SocketAddr) -> bool {
+    pub(in crate::cluster) async fn is_live(&self, address: SocketAddr) -> bool {
         self.chitchat
             .with_chitchat(|chitchat| chitchat.live_nodes().any(|id| id.gossip_advertise_addr == address))
             .await
@@ -133,17 +133,17 @@ impl Instance {
 
     /// Locks chitchat's state, so that reads and writes of this instance wait until the guard is dropped.
     #[cfg(test)]
-    pub(super) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<chitchat::Chitchat> {
+    pub(in crate::cluster) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<chitchat::Chitchat> {
         self.chitchat.chitchat().lock_owned().await
     }
 
     /// Replaces this host's entries.
-    pub(super) async fn write(&self, entries: &BTreeMap<String, String>) -> Written {
+    pub(in crate::cluster) async fn write(&self, entries: &BTreeMap<String, String>) -> Written {
         self.chitchat.with_chitchat(|chitchat| replace_entries(chitchat.self_node_state(), entries)).await
     }
 
     /// Calls a function with the states of all nodes, including this host's node.
-    pub(super) async fn read<T>(&self, mut read: impl FnMut(&BTreeMap<ChitchatId, NodeState>) -> T) -> T {
+    pub(in crate::cluster) async fn read<T>(&self, mut read: impl FnMut(&BTreeMap<ChitchatId, NodeState>) -> T) -> T {
         self.chitchat.with_chitchat(|chitchat| read(chitchat.node_states())).await
     }
 }
@@ -168,16 +168,16 @@ fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Wri
 }
 
 /// Whether a copy of a host's state is a consistent snapshot, rather than a partly received update.
-pub(super) fn is_complete(state: &NodeState) -> bool {
+pub(in crate::cluster) fn is_complete(state: &NodeState) -> bool {
     state.get_versioned(END).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
 }
 
 /// Whether a host has not written its entries yet.
-pub(super) fn is_joining(state: &NodeState) -> bool {
+pub(in crate::cluster) fn is_joining(state: &NodeState) -> bool {
     state.contains_key(JOINING)
 }
 
 /// Returns the entries of a complete state.
-pub(super) fn entries(state: &NodeState) -> impl Iterator<Item = (&str, &str)> {
+pub(in crate::cluster) fn entries(state: &NodeState) -> impl Iterator<Item = (&str, &str)> {
     state.key_values().filter(|(key, _)| *key != END)
 }
