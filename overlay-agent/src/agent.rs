@@ -1,12 +1,16 @@
 //! Runs the agent: waits until this host has an address, and starts the main loop again whenever the address changes.
 
 mod dataplane;
+mod encryption;
 mod liveness;
 mod machine;
 mod main_loop;
+pub(crate) mod own_address;
 mod process;
+pub mod signals;
 #[cfg(test)]
 mod simulation;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +22,13 @@ use agent_protocol::{Request, Response};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::api::status;
 use crate::problem::local_problem;
-use crate::signals::{Signal, Signals};
-use crate::state::StateDirectory;
-use crate::status;
 use machine::RealMachine;
 use main_loop::{Agent, Exit};
 use process::Process;
+use signals::{Signal, Signals};
+use state::StateDirectory;
 
 /// Pause between two attempts to find the address of this host.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);

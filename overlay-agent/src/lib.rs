@@ -6,25 +6,19 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+pub mod api;
 mod clock;
 pub mod cluster;
 pub mod config;
-mod encryption;
 pub mod host;
 mod ingress;
 pub mod kernel;
-pub mod metrics;
 mod names;
 pub mod networks;
 pub mod notifications;
-mod own_address;
 pub mod probe;
 mod problem;
 pub mod program;
-pub mod signals;
-pub mod socket;
-mod state;
-mod status;
 mod transport;
 mod upgrade;
 mod wireguard;

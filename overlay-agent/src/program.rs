@@ -16,9 +16,9 @@ use tracing::{Metadata, error, info};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
+use crate::agent::signals::Signals;
+use crate::agent::{self, own_address};
 use crate::config::{self, Config};
-use crate::signals::Signals;
-use crate::{agent, own_address};
 
 /// Advertises this host's containers to the other hosts of overlay networks, and writes theirs to the kernel.
 ///

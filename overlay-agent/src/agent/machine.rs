@@ -12,16 +12,17 @@ use model::KernelError;
 use tokio::sync::Notify;
 
 use super::dataplane::Dataplane;
+use super::encryption::Encryption;
+use super::own_address;
 use crate::clock::STALE_TIME;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
-use crate::encryption::Encryption;
 use crate::host::{HostId, OwnAddresses};
 use crate::ingress::Ingress;
 use crate::kernel::{self, OverlayTables};
+use crate::names;
 use crate::notifications::Notifications;
 use crate::probe::sockets::{KernelSockets, ProbeSockets};
-use crate::{names, own_address};
 
 /// The host on which an agent runs: the real host, or a simulated host in tests.
 #[async_trait(?Send)]

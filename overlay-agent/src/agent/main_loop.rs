@@ -13,20 +13,20 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::dataplane::Dataplane;
+use super::encryption::Encryption;
 use super::liveness::{Liveness, Probe};
 use super::process::Process;
+use super::signals::Signal;
+use super::state::StateDirectory;
+use crate::api::socket::PendingRequest;
 use crate::clock::ticks;
 use crate::cluster::{Changes, Cluster};
-use crate::encryption::Encryption;
 use crate::networks::EndpointChanges;
 use crate::notifications::{Notifications, Received};
 use crate::probe::paths::Paths;
 use crate::probe::port_test;
 use crate::probe::sockets::ProbeSockets;
 use crate::problem::{Problem, local_problem, network_problem, warning};
-use crate::signals::Signal;
-use crate::socket::PendingRequest;
-use crate::state::StateDirectory;
 
 /// How often the kernel is compared with the cluster, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);

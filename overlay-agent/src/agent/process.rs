@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::machine::Machine;
+use super::signals::Signals;
+use crate::api::metrics;
+use crate::api::socket::{PendingRequest, Server};
 use crate::config::Config;
 use crate::kernel::TunnelAddresses;
-use crate::metrics;
 use crate::probe::examine;
-use crate::signals::Signals;
-use crate::socket::{PendingRequest, Server};
 
 /// The agent's configuration, signals, Unix socket and open requests. None of them depends on the host's address.
 pub(super) struct Process {

@@ -8,9 +8,9 @@ use std::thread;
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{Problem, Request, Response};
-use overlay_agent::metrics;
+use overlay_agent::api::metrics;
+use overlay_agent::api::socket::Server;
 use overlay_agent::networks::{self, LinkSettings};
-use overlay_agent::socket::Server;
 use serde_json::{Value, json};
 
 use crate::block_on;

@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::Agent;
+use crate::api::socket::PendingRequest;
+use crate::api::status;
 use crate::cluster::Admission;
 use crate::probe::{examine, ping};
 use crate::problem::local_problem;
-use crate::socket::PendingRequest;
-use crate::status;
 
 /// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);

@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::process::Process;
 use super::run_process;
+use crate::agent::signals::{Signal, Signals};
+use crate::api::socket::Client;
 use crate::networks::Vni;
-use crate::signals::{Signal, Signals};
-use crate::socket::Client;
 use crate::transport::lan::Lan;
 pub(super) use kernel::{Kernel, RemoteTables, container_address, network_name, subnet};
 use machine::SimulatedMachine;

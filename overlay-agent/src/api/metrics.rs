@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::socket::{ACCEPT_PAUSE, CONNECTION_TIMEOUT, Client};
+use crate::api::socket::{ACCEPT_PAUSE, CONNECTION_TIMEOUT, Client};
 
 const MAX_REQUEST_BYTES: u64 = 16 * 1024;
 

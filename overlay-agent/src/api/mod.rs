@@ -1,0 +1,5 @@
+//! The agent's interfaces for other programs: its Unix socket, the metrics, and the status that both report.
+
+pub mod metrics;
+pub mod socket;
+pub(crate) mod status;
