@@ -103,7 +103,13 @@ impl NetworkConfig {
     /// The plugin that connects the container. Nomad lists `loopback` before it.
     #[must_use]
     pub fn main_plugin(&self) -> &Plugin {
-        self.plugins.iter().find(|plugin| plugin.kind != "loopback").unwrap_or(&self.plugins[0])
+        &self.plugins[self.main_plugin_index()]
+    }
+
+    /// The position of the [main plugin](Self::main_plugin) in the list.
+    #[must_use]
+    pub fn main_plugin_index(&self) -> usize {
+        self.plugins.iter().position(|plugin| plugin.kind != "loopback").unwrap_or(0)
     }
 
     /// Reads the configuration of a single plugin (`.conf` or `.json`).

@@ -81,7 +81,7 @@ pub fn take_over<'a>(
 pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
     let [here, there] = [new, existing].map(|network| {
         let conflist: Value = serde_json::from_slice(&network.bytes).unwrap_or_default();
-        let mut keys = conflist["plugins"][0].as_object().cloned().unwrap_or_default();
+        let mut keys = conflist["plugins"][network.main_plugin_index()].as_object().cloned().unwrap_or_default();
         keys.retain(|key, _| !OWN_KEYS.contains(&key.as_str()));
         keys.extend(keys.clone().get("ipam").map(|ipam| ("ranges".to_owned(), ipam["ranges"].clone())));
         keys.remove("ipam");

@@ -156,7 +156,7 @@ pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
 
 /// The request of a new placeholder.
 fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpAddr>) -> Result<Request, Error> {
-    let mut conf = network.plugins[0].request(network);
+    let mut conf = network.main_plugin().request(network);
     if let Some(address) = requested {
         conf["runtimeConfig"] = json!({"ips": [address]});
     }

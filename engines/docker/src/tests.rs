@@ -83,7 +83,7 @@ fn a_network_leaves_routes_and_ports_to_docker() {
     let cni = network.to_cni(Path::new("/nonexistent")).unwrap();
     let kinds: Vec<&str> = cni.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
     assert_eq!(kinds, ["vxlan-overlay", "firewall", "tuning", "dnsname"]);
-    let ipam = json!(cni.plugins[0].conf)["ipam"].clone();
+    let ipam = json!(cni.main_plugin().conf)["ipam"].clone();
     assert_eq!(ipam["routes"], json!([{"dst": "0.0.0.0/0", "priority": 4096}]));
     assert_eq!(
         (&ipam["ranges"][0][0]["rangeStart"], &ipam["ranges"][0][0]["rangeEnd"]),

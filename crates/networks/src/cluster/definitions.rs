@@ -204,7 +204,8 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
         disable_dns: network.plugins.iter().all(|plugin| plugin.kind != "dnsname"),
-        dns: serde_json::from_value(conflist["plugins"][0]["dns"]["nameservers"].clone()).unwrap_or_default(),
+        dns: serde_json::from_value(conflist["plugins"][network.main_plugin_index()]["dns"]["nameservers"].clone())
+            .unwrap_or_default(),
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
@@ -216,7 +217,10 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
 
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
-    let plugin = network.plugins.first().filter(|plugin| plugin.kind == Driver::Overlay.plugin())?;
+    let plugin = network.main_plugin();
+    if plugin.kind != Driver::Overlay.plugin() {
+        return None;
+    }
     let conf = Node::root(&plugin.conf);
     let has = |key: &str| conf.get(key).ok().flatten().is_some_and(|value| !value.is_null());
     if ["peers", "group", "fdb"].into_iter().any(has) || conf.text("controlPlane").ok()? == Some("evpn") {
@@ -248,4 +252,16 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         version: None,
         creator: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::network_after_loopback;
+
+    #[test]
+    fn an_overlay_after_loopback_has_a_definition() {
+        let network = network_after_loopback(r#"{"type": "vxlan-overlay", "vni": 7, "ingress": true}"#);
+        assert_eq!(definition(&network).unwrap().vni, 7);
+    }
 }

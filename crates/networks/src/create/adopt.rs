@@ -33,7 +33,7 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
 /// The `local` networks that are no overlays, but have the name of one of other hosts.
 pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
     let shared = definitions::list();
-    let others = local.iter().filter(|network| network.plugins[0].kind != Driver::Overlay.plugin());
+    let others = local.iter().filter(|network| network.main_plugin().kind != Driver::Overlay.plugin());
     others.filter(move |network| shared.iter().any(|overlay| overlay.name == network.name))
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
 
 /// Whether a network is one of [`list`].
 pub fn is_of_other_hosts(network: &NetworkConfig) -> bool {
-    network.is_built_in() && network.plugins[0].kind == Driver::Overlay.plugin()
+    network.is_built_in() && network.main_plugin().kind == Driver::Overlay.plugin()
 }
 
 /// The description of an overlay of other hosts, for `cnm network create`.

@@ -50,10 +50,10 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
 /// without them.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     fn bridge(network: &NetworkConfig) -> Option<&str> {
-        Node::root(&network.plugins[0].conf).text("bridge").ok().flatten()
+        Node::root(&network.main_plugin().conf).text("bridge").ok().flatten()
     }
     let Some(name) = bridge(new) else { return Ok(()) };
-    let conf = Node::root(&new.plugins[0].conf);
+    let conf = Node::root(&new.main_plugin().conf);
     if matches!(conf.get("vlan"), Ok(Some(_))) || conf.flag("unmanaged")? {
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result
 pub fn has_dns(runtime: &Runtime) -> bool {
     let list = json!({"cniVersion": Version::V1_1_0.as_str(), "name": "dns", "plugins": [dns_plugin()]});
     let status = NetworkConfig::from_saved(list.to_string().as_bytes(), &runtime.config_dir).and_then(|network| {
-        let plugin = &network.plugins[0];
+        let plugin = network.main_plugin();
         runtime.call(Command::Status.as_str(), plugin, &plugin.request(&network), &ContainerVariables::default())
     });
     if let Err(error) = &status {
@@ -200,4 +200,18 @@ fn check_free(subnet: &IpNet, used: &[UsedSubnet]) -> Result<(), NetworkError> {
     let error = Error::config(format!("subnet {subnet} overlaps {}", other.user))
         .with_details("choose another --subnet, or leave it out to get a free one");
     Err(NetworkError { error, cause: Cause::SubnetInUse })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::network_after_loopback;
+
+    #[test]
+    fn a_bridge_after_loopback_is_in_use() {
+        let nomad = network_after_loopback(r#"{"type": "bridge", "bridge": "nomad"}"#);
+        let other = network_after_loopback(r#"{"type": "bridge", "bridge": "other"}"#);
+        assert!(check_bridge(&nomad, &[other]).is_ok());
+        assert!(check_bridge(&nomad, std::slice::from_ref(&nomad)).is_err());
+    }
 }

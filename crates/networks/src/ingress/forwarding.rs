@@ -30,8 +30,8 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
 /// A copy of an overlay's configuration with which `vxlan-overlay` does not set `net.ipv4.ip_forward`.
 pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> Result<NetworkConfig, Error> {
     let mut document = json!(Json::parse(&network.bytes)?);
-    let path = if document["plugins"].is_array() { "/plugins/0" } else { "" };
-    if let Some(Value::Object(overlay)) = document.pointer_mut(path) {
+    let path = format!("/plugins/{}", network.main_plugin_index());
+    if let Some(Value::Object(overlay)) = document.pointer_mut(&path) {
         overlay.insert("runtimeConfig".into(), json!({"skipIpForward": true}));
     }
 
@@ -75,4 +75,17 @@ fn enable(host: &mut Linux, link: &str) -> Result<(), Error> {
 
 fn sysctl_key(link: &str) -> String {
     format!("net/ipv4/conf/{link}/forwarding")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::network_after_loopback;
+
+    #[test]
+    fn an_overlay_after_loopback_skips_ip_forward() {
+        let network = network_after_loopback(r#"{"type": "vxlan-overlay", "vni": 7, "ingress": true}"#);
+        let copy = without_ip_forward(&Runtime::from_environment(), &network).unwrap();
+        assert_eq!(copy.plugins[1].request(&copy)["runtimeConfig"]["skipIpForward"], true);
+    }
 }

@@ -32,10 +32,8 @@ pub fn stays(network: &NetworkConfig) -> bool {
 }
 
 fn has_overlay_flag(network: &NetworkConfig, key: &str) -> bool {
-    network
-        .plugins
-        .first()
-        .is_some_and(|plugin| plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag(key).unwrap_or_default())
+    let plugin = network.main_plugin();
+    plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag(key).unwrap_or_default()
 }
 
 /// Calls [`join`] for the selected networks that [stay](stays), also after a failure.
@@ -104,7 +102,10 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
 /// Calls STATUS of a network with `ingress`. That passes its settings to an agent which has started after the
 /// containers.
 fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
-    let Some(driver) = network.plugins.first().filter(|_| has_ingress(network)) else { return };
+    if !has_ingress(network) {
+        return;
+    }
+    let driver = network.main_plugin();
     let mut request = driver.request(network);
     request["cniVersion"] = Version::V1_1_0.as_str().into();
     let runtime = &runtime.for_network(network);
@@ -137,4 +138,16 @@ fn empty_sandbox(network: &NetworkConfig) -> Attachment {
 
 fn sandbox_error(verb: &str, error: &io::Error) -> Error {
     Error::new(Code::InvalidNetns, format!("cannot {verb} a sandbox: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::network_after_loopback;
+
+    #[test]
+    fn an_overlay_after_loopback_has_ingress() {
+        let network = network_after_loopback(r#"{"type": "vxlan-overlay", "vni": 7, "ingress": true}"#);
+        assert!(has_ingress(&network));
+    }
 }

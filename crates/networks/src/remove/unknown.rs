@@ -19,7 +19,7 @@ pub(super) fn find_veth(
     network: &NetworkConfig,
     known: &[Attachment],
 ) -> Result<Option<String>, Error> {
-    let Some(driver) = network.plugins.first() else { return Ok(None) };
+    let driver = network.main_plugin();
     let mut host = Linux::open(None)?;
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;

@@ -44,19 +44,16 @@ pub fn adopt_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let mut times = HashMap::new();
     let mut count = 0;
     for attachment in &attachments {
-        let Some(driver) = network_of(runtime, attachment).ok().and_then(|network| driver_of(&network.plugins)) else {
+        let Ok(network) = network_of(runtime, attachment) else { continue };
+        let driver = network.main_plugin().kind.clone();
+        if driver == "loopback" {
             continue;
-        };
+        }
         let replaced = *times.entry(driver).or_insert_with_key(|driver| time_of_replacement(runtime, driver));
         let is_older = runtime.cache.saved_at(attachment).zip(replaced).is_some_and(|(saved, time)| saved <= time);
         count += usize::from(is_older && mark(&locator, attachment).is_some());
     }
     Ok(count)
-}
-
-/// The type of the plugin that creates the link.
-fn driver_of(plugins: &[libcni::configuration::Plugin]) -> Option<String> {
-    plugins.iter().map(|plugin| plugin.kind.clone()).find(|kind| kind != "loopback")
 }
 
 /// When cnm has replaced the plugin `kind`. `None` if it has not, or if there is another one.

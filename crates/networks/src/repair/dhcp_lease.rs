@@ -19,7 +19,7 @@ pub(crate) struct ChangedLease {
 /// Compares the saved result with the lease. `None` if they agree, or if the network does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<ChangedLease> {
     let network = network_of(runtime, attachment).ok()?;
-    let request = network.plugins.first()?.request(&network);
+    let request = network.main_plugin().request(&network);
     let ipam = request.get("ipam").filter(|ipam| ipam["type"] == "dhcp")?;
     let (owner, ifname) = (attachment.owner(), &attachment.ifname);
     let lease = dhcp::read_changed_lease(ipam["daemonSocketPath"].as_str().filter(|path| !path.is_empty()), owner)?;

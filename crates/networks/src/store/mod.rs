@@ -133,3 +133,10 @@ fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) ->
     let attachments = runtime.cache.read().unwrap_or_default().attachments;
     attached_to(&attachments, argument).next().is_none().then_some(network)
 }
+
+/// Returns a network that lists `loopback` before `plugin`, as Nomad does.
+#[cfg(test)]
+pub(crate) fn network_after_loopback(plugin: &str) -> NetworkConfig {
+    let list = format!(r#"{{"name": "web", "plugins": [{{"type": "loopback"}}, {plugin}]}}"#);
+    NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap()
+}

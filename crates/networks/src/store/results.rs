@@ -28,6 +28,20 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
 }
 
 fn has_same_bridge(first: &NetworkConfig, second: &NetworkConfig) -> bool {
-    let [first, second]: [Value; 2] = [first, second].map(|network| network.plugins[0].request(network));
+    let [first, second]: [Value; 2] = [first, second].map(|network| network.main_plugin().request(network));
     ["type", "bridge"].iter().all(|key| first[key] == second[key])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::network_after_loopback;
+
+    #[test]
+    fn bridges_after_loopback_are_compared() {
+        let nomad = network_after_loopback(r#"{"type": "bridge", "bridge": "nomad"}"#);
+        let other = network_after_loopback(r#"{"type": "bridge", "bridge": "other"}"#);
+        assert!(has_same_bridge(&nomad, &nomad));
+        assert!(!has_same_bridge(&nomad, &other));
+    }
 }
