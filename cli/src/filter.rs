@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use regex_lite::Regex;
 
 use libcni::configuration::NetworkConfig;
-use networks::create::adopt::is_of_other_hosts;
+use networks::create::remote_overlays::is_remote_overlay;
 use networks::properties::{driver, scope};
 
 /// The value of `--filter`.
@@ -66,7 +66,7 @@ impl Filter {
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
-            Self::Custom(custom) => (network.is_built_in() && !is_of_other_hosts(network)) != *custom,
+            Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
             // The built-in networks are never dangling, so that `cnm rm` accepts the result.
             Self::Dangling(dangling) => (is_used || network.is_built_in()) != *dangling,
             Self::Until(time) => network.modified().is_some_and(|created| created < *time),

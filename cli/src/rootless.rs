@@ -8,7 +8,7 @@ use std::env;
 use cni::{Code, Error};
 use libcni::configuration::find_network;
 use libcni::runtime::Runtime;
-use networks::store::{self, podman::is_of_user};
+use networks::store::{self, podman::is_rootless};
 use system::process::{is_root, replace_process};
 
 use crate::arguments::NetworkCommand;
@@ -21,7 +21,7 @@ use crate::arguments::NetworkCommand;
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
     let Some(names) = command.networks().filter(|_| !is_root()) else { return Ok(()) };
     let mut networks = store::read_networks(runtime)?.networks;
-    networks.retain(is_of_user);
+    networks.retain(is_rootless);
     let is_named = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());
     if networks.is_empty() || !is_named {
         return Ok(());

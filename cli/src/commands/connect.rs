@@ -7,7 +7,7 @@ use libcni::plugin_chain::parse_result;
 use libcni::runtime::Runtime;
 use networks::connect::host_ports::{mapping_field, mappings};
 use networks::connect::{self, ConnectOptions, DisconnectOptions};
-use networks::guarded_ports::ufw_advice_for;
+use networks::default_drop::ufw_advice_for;
 use networks::properties::driver;
 use serde_json::{Value, json};
 

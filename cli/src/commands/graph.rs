@@ -21,7 +21,7 @@ use system::process::is_root;
 use system::progress;
 
 use crate::arguments::GraphArguments;
-use crate::graph::{Container, Network, cluster, svg, text};
+use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Output, Style};
 
@@ -64,7 +64,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = Network::default();
+        let mut network = GraphNetwork::default();
         let mut has_differences = false;
         for (attachment, container) in containers.remove(name.as_str()).unwrap_or_default() {
             has_differences |= !container.problems.is_empty() && locator.netns_state(attachment) != NetnsState::Deleted;
@@ -74,7 +74,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
             Some(configuration) => {
                 network.driver = driver(configuration).to_owned();
                 network.subnets = configuration.subnets();
-                if configuration.is_of_result && configuration.metadata.origin != Origin::Other {
+                if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
                     network.problems = problems_without_file(host.as_mut(), &name)?;
                 }
             }
@@ -88,7 +88,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         if !arguments.no_trunc {
             network.shorten();
         }
-        networks.push(Network { name, ..network });
+        networks.push(GraphNetwork { name, ..network });
     }
 
     let text = if arguments.svg {

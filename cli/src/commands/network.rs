@@ -9,7 +9,7 @@ use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use libcni::sandbox::short_name;
 use networks::cluster::definitions;
-use networks::create::adopt::{self, is_of_other_hosts};
+use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{check_removable, remove_network, remove_without_file};
@@ -62,7 +62,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
 
 /// The name of an overlay that other hosts have, or of which only host subnets are left here.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
-    let of_others = adopt::find(runtime, argument).map(|network| network.name);
+    let of_others = remote_overlays::find(runtime, argument).map(|network| network.name);
     of_others.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     let mut networks = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?;
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
-    networks.extend(adopt::list(runtime, &networks));
+    networks.extend(remote_overlays::list(runtime, &networks));
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // The fields of a network, for headings: there may be no line. The default networks always exist.
     let example = networks.first().map(|network| inspect::summary(network, None, false)).unwrap_or_default();
@@ -138,7 +138,7 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
     let mut networks = store::networks(runtime)?;
     if find_exact_network(&networks, argument).is_none() {
-        networks = adopt::list(runtime, &networks);
+        networks = remote_overlays::list(runtime, &networks);
         store::results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
     }
     match find_exact_network(&networks, argument) {
@@ -157,7 +157,7 @@ fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
         "scope": scope(network),
         "subnets": network.subnets(),
         "labels": metadata.labels,
-        "default": network.is_built_in() && !is_of_other_hosts(network),
+        "default": network.is_built_in() && !is_remote_overlay(network),
         "file": network.file,
         "endpoints": endpoints,
     })
@@ -178,7 +178,9 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
     let (mut networks, mut errors) = (Vec::new(), Vec::new());
     for argument in &arguments.networks {
-        match store::described_network(runtime, argument).or_else(|error| adopt::find(runtime, argument).ok_or(error)) {
+        match store::described_network(runtime, argument)
+            .or_else(|error| remote_overlays::find(runtime, argument).ok_or(error))
+        {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }
@@ -215,9 +217,11 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: S
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = match network.is_built_in() {
-        true if is_of_other_hosts(network) => "(on other hosts)".into(),
+        true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),
-        false if network.is_of_result => "(unknown; the network is in the saved results of its containers)".into(),
+        false if network.is_from_cached_result => {
+            "(unknown; the network is in the saved results of its containers)".into()
+        }
         false => network.file.to_string_lossy(),
     };
     let mut text = format!("{}\n", style.bold(&network.name));

@@ -3,8 +3,8 @@
 use cni::Error;
 use docker_driver::Containers;
 use libcni::runtime::Runtime;
-use networks::guarded_ports;
-use networks::health::{self, Findings, Network, NetworkReport};
+use networks::default_drop;
+use networks::status::{self, Findings, NetworkReport, NetworkStatus};
 use serde_json::json;
 use system::process::is_root;
 
@@ -14,7 +14,7 @@ use crate::output::{Output, Style, escape_control_characters, sort_key};
 /// `cnm status`.
 pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     docker_driver::catch_up(runtime, Containers::New);
-    let mut report = health::examine_host(runtime)?;
+    let mut report = status::examine_host(runtime)?;
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
 
     let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();
@@ -27,8 +27,8 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(tested_table(&report.hosts, style));
     }
 
-    if !report.dropping_chains.is_empty() {
-        tables.push(guarded_ports::describe(&report.dropping_chains));
+    if !report.default_drop_chains.is_empty() {
+        tables.push(default_drop::describe(&report.default_drop_chains));
     }
     tables
         .extend(report.stale_rules.iter().map(|users| format!("`cnm repair` deletes stale firewall rules: {users}\n")));
@@ -42,7 +42,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     Ok(Output::new(text, json!(report)).with_problems(has_problems))
 }
 
-fn network_row(network: &Network) -> [String; 4] {
+fn network_row(network: &NetworkStatus) -> [String; 4] {
     let state = if network.ready { "ready" } else { "not ready" };
     [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
 }
@@ -52,7 +52,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
-    let NetworkReport { network, has_status, findings, unchecked } = health::examine_network(runtime, argument)?;
+    let NetworkReport { network, has_status, findings, unchecked } = status::examine_network(runtime, argument)?;
 
     let is_ready = findings.problems.is_empty();
     let mut text = if is_ready {
@@ -60,7 +60,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
-    if !has_status && !network.is_of_result {
+    if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; run as root, those that support CNI 1.1.0 also check the host)",
             network.version
@@ -68,7 +68,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     }
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
     if is_root() {
-        text += &guarded_ports::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
+        text += &default_drop::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
     }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});

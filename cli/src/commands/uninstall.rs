@@ -7,7 +7,7 @@ use cni::{Code, Error};
 use libcni::runtime::Runtime;
 use networks::connect::name_files;
 use networks::privileges::require_root;
-use networks::remove::hand_over::{HandOver, hand_over};
+use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};
 use networks::remove::uninstall::{self, Cleared};
 use serde_json::json;
 use system::daemon::has_systemd;
@@ -80,7 +80,7 @@ fn go_back(runtime: &Runtime, installation: &Installation) -> Result<Output, Err
     // The plugins come first, so that cnm connects no further container.
     let restored = installation.restore_plugins()?;
     let mut packaged = PACKAGED_PLUGINS.into_iter().map(Path::new).filter(|_| !installation.exists());
-    let containers = hand_over(runtime, packaged.find(|directory| directory.join("cnm-plugins").exists()))?;
+    let containers = revert_to_reference(runtime, packaged.find(|directory| directory.join("cnm-plugins").exists()))?;
 
     let mut text = describe_backups(installation, &restored) + &describe_containers(&containers);
     if installation.exists() {
@@ -93,7 +93,7 @@ fn go_back(runtime: &Runtime, installation: &Installation) -> Result<Output, Err
     Ok(Output::new(text, json))
 }
 
-fn describe_containers(HandOver { handed_over, to_restart, networks_to_change }: &HandOver) -> String {
+fn describe_containers(RevertReport { handed_over, to_restart, networks_to_change }: &RevertReport) -> String {
     let mut text = String::new();
     text.extend(handed_over.iter().map(|one| format!("handed over {} in {}\n", one.container, one.network)));
     if !to_restart.is_empty() {

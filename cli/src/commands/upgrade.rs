@@ -8,8 +8,8 @@ use std::time::Duration;
 use cni::Error;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
-use networks::guarded_ports::dropping_chains;
-use networks::repair::adopt::adopt_endpoints;
+use networks::default_drop::default_drop_chains;
+use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::{FirewallUpgrade, find_cut_off_networks};
 use serde_json::json;
 use system::daemon::{UPGRADE_INTERVAL, has_systemd};
@@ -61,7 +61,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Resu
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
-    match adopt_endpoints(runtime) {
+    match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
         Err(error) => eprintln!("warning: {error}"),
@@ -79,7 +79,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Resu
         Err(error) => eprintln!("warning: {error}"),
     }
 
-    let chains = dropping_chains().map_err(warn).unwrap_or_default();
+    let chains = default_drop_chains().map_err(warn).unwrap_or_default();
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);

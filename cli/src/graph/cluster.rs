@@ -3,23 +3,23 @@
 use agent_protocol::status::{self, Status};
 use model::Protocol;
 
-use super::content::{BrokenPath, Container, Host, Network};
+use super::content::{BrokenPath, Container, GraphHost, GraphNetwork};
 use crate::hosts::round_trip;
 
 /// This host with its `networks`, then the other hosts. `shorten` omits containers of long lists.
-pub(crate) fn hosts(networks: &[Network], status: &Status, shorten: bool) -> Vec<Host> {
-    let own = Host {
+pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, shorten: bool) -> Vec<GraphHost> {
+    let own = GraphHost {
         name: status.name.clone().unwrap_or_else(|| "this host".into()),
         details: status.address.iter().map(|address| address.ip().to_string()).collect(),
         networks: networks.to_vec(),
-        ..Host::default()
+        ..GraphHost::default()
     };
     [own].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, shorten))).collect()
 }
 
-fn other_host(host: &status::Host, drawn: &[Network], status: &Status, shorten: bool) -> Host {
+fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, shorten: bool) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
-    let mut described = Host { name: host.name.clone(), details, ..Host::default() };
+    let mut described = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     described.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
@@ -31,8 +31,11 @@ fn other_host(host: &status::Host, drawn: &[Network], status: &Status, shorten: 
 
         let endpoints =
             shared.endpoints.iter().filter(|located| located.host == host.name && !located.endpoint.is_gateway());
-        let mut network =
-            Network { name: name.clone(), containers: endpoints.map(container).collect(), ..Network::default() };
+        let mut network = GraphNetwork {
+            name: name.clone(),
+            containers: endpoints.map(container).collect(),
+            ..GraphNetwork::default()
+        };
         network.sort();
         if shorten {
             network.shorten();

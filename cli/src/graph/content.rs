@@ -10,7 +10,7 @@ const MAX_CONTAINERS: usize = 20;
 /// A network with its containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Network {
+pub(crate) struct GraphNetwork {
     pub(crate) name: String,
     /// Docker's name of the driver. Empty if the network's file was deleted.
     pub(crate) driver: String,
@@ -40,13 +40,13 @@ pub(crate) struct Container {
 
 /// A host with its containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Host {
+pub(crate) struct GraphHost {
     pub(crate) name: String,
     /// The address of its agent, and the round-trip time.
     pub(crate) details: Vec<String>,
     pub(crate) problems: Vec<String>,
     /// Its containers, by network. Only the names and the containers of these networks count.
-    pub(crate) networks: Vec<Network>,
+    pub(crate) networks: Vec<GraphNetwork>,
     /// The networks in which this host does not reach it.
     pub(crate) broken_paths: Vec<BrokenPath>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct BrokenPath {
     pub(crate) problem: String,
 }
 
-impl Network {
+impl GraphNetwork {
     /// Sorts the containers by name.
     pub(crate) fn sort(&mut self) {
         self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));

@@ -7,4 +7,4 @@ pub(crate) mod svg;
 mod tests;
 pub(crate) mod text;
 
-pub(crate) use content::{Container, Network};
+pub(crate) use content::{Container, GraphNetwork};

@@ -11,7 +11,7 @@ use layout::core::style::StyleAttr;
 use layout::std_shapes::shapes::{Arrow, Element, ShapeKind};
 use layout::topo::layout::VisualGraph;
 
-use super::content::{Container, Host, Network, wrap};
+use super::content::{Container, GraphHost, GraphNetwork, wrap};
 use crate::output::fit;
 
 /// Sizes in pixels.
@@ -42,7 +42,7 @@ struct Picture {
 }
 
 /// Draws three columns: the hosts, their containers, and the networks.
-pub(crate) fn draw(hosts: &[Host], networks: &[Network]) -> String {
+pub(crate) fn draw(hosts: &[GraphHost], networks: &[GraphNetwork]) -> String {
     let mut picture = Picture { graph: VisualGraph::new(Orientation::LeftToRight), boxes: Vec::new() };
     let mut nodes = BTreeMap::new();
     for network in networks {
@@ -53,19 +53,19 @@ pub(crate) fn draw(hosts: &[Host], networks: &[Network]) -> String {
 }
 
 impl Picture {
-    fn add_host(&mut self, host: &Host, networks: &BTreeMap<&str, NodeHandle>) {
+    fn add_host(&mut self, host: &GraphHost, networks: &BTreeMap<&str, NodeHandle>) {
         let mut lines = lines_of(&host.name, &host.details, &host.problems);
         lines.extend(problem_lines(host.broken_paths.iter().map(|path| &path.problem)));
         let host_node = self.add_box("host", lines);
 
         // A container has one box for all its networks.
-        let mut containers: BTreeMap<String, Vec<(&Network, &Container)>> = BTreeMap::new();
+        let mut containers: BTreeMap<String, Vec<(&GraphNetwork, &Container)>> = BTreeMap::new();
         for network in &host.networks {
             for container in &network.containers {
                 containers.entry(container.name.clone()).or_default().push((network, container));
             }
         }
-        let is_cut_off = |network: &Network| host.broken_paths.iter().any(|path| path.network == network.name);
+        let is_cut_off = |network: &GraphNetwork| host.broken_paths.iter().any(|path| path.network == network.name);
         for (name, interfaces) in containers {
             let mut lines = vec![("name", fit(&name, CHARACTERS))];
             interfaces.iter().for_each(|(_, container)| lines.extend(interface_lines(container)));
@@ -183,7 +183,7 @@ impl RenderBackend for Paths {
     }
 }
 
-fn network_lines(network: &Network) -> Vec<Line> {
+fn network_lines(network: &GraphNetwork) -> Vec<Line> {
     let mut lines = lines_of(&network.name, std::iter::once(&network.driver).chain(&network.subnets), &[]);
     let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", CHARACTERS));
     lines.extend(ports.map(|line| ("", line)));

@@ -6,7 +6,7 @@ use std::path::Path;
 use agent_protocol::status::Status;
 use serde_json::json;
 
-use super::{Container, Network, cluster, svg, text};
+use super::{Container, GraphNetwork, cluster, svg, text};
 use crate::output::Style;
 
 fn texts(list: &[&str]) -> Vec<String> {
@@ -19,12 +19,12 @@ fn container(name: &str, addresses: &[&str], ports: &[&str], problems: &[&str]) 
 }
 
 /// A network with everything, one whose file was deleted, one with many containers, and two without any.
-fn networks() -> Vec<Network> {
+fn networks() -> Vec<GraphNetwork> {
     let many = (0..30).map(|number| container(&format!("job{number:02}"), &[&format!("10.9.0.{number}")], &[], &[]));
     let mut many: Vec<Container> = many.collect();
     many[27].problems = texts(&["link vethabc on the host is down"]);
     let mut networks = vec![
-        Network {
+        GraphNetwork {
             name: "shop".into(),
             driver: "bridge".into(),
             subnets: texts(&["10.80.0.0/24", "fd00:1234:5678:9abc::/64"]),
@@ -40,9 +40,9 @@ fn networks() -> Vec<Network> {
                 container("<b>&\"\u{1b}[31m", &["10.80.0.3"], &[], &[]),
                 container("a-container-with-a-name-that-is-much-too-long", &["10.80.0.4"], &[], &[]),
             ],
-            ..Network::default()
+            ..GraphNetwork::default()
         },
-        Network {
+        GraphNetwork {
             name: "old".into(),
             containers: vec![container(
                 "db",
@@ -51,24 +51,24 @@ fn networks() -> Vec<Network> {
                 &["its network namespace was deleted: cnm prune old"],
             )],
             problems: texts(&["its file was deleted"]),
-            ..Network::default()
+            ..GraphNetwork::default()
         },
-        Network { name: "jobs".into(), driver: "macvlan".into(), containers: many, ..Network::default() },
-        Network {
+        GraphNetwork { name: "jobs".into(), driver: "macvlan".into(), containers: many, ..GraphNetwork::default() },
+        GraphNetwork {
             name: "empty".into(),
             driver: "overlay".into(),
             ports: texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]),
-            ..Network::default()
+            ..GraphNetwork::default()
         },
-        Network {
+        GraphNetwork {
             name: "new".into(),
             driver: "bridge".into(),
             subnets: texts(&["10.80.1.0/24"]),
-            ..Network::default()
+            ..GraphNetwork::default()
         },
     ];
-    networks.iter_mut().for_each(Network::sort);
-    networks.iter_mut().for_each(Network::shorten);
+    networks.iter_mut().for_each(GraphNetwork::sort);
+    networks.iter_mut().for_each(GraphNetwork::shorten);
     networks
 }
 
@@ -120,12 +120,12 @@ fn the_image_has_all_hosts_and_a_broken_path() {
         "problems": [{"vni": 94, "host": "host3", "details": "",
             "msg": "network shop (VNI 94): VXLAN packets do not pass between this host and host3 (192.0.2.3)"}],
     });
-    let network = |name: &str, driver: &str, subnet: &str, containers| Network {
+    let network = |name: &str, driver: &str, subnet: &str, containers| GraphNetwork {
         name: name.into(),
         driver: driver.into(),
         subnets: texts(&[subnet]),
         containers,
-        ..Network::default()
+        ..GraphNetwork::default()
     };
     let second = Container { ifname: "eth1".into(), ..container("web1", &["10.80.0.3"], &[], &[]) };
     let mut networks = [

@@ -1,6 +1,6 @@
 //! Draws networks as text for terminals.
 
-use super::content::{Container, Network, wrap};
+use super::content::{Container, GraphNetwork, wrap};
 use crate::output::{Style, fit};
 
 /// The width of the output, in characters.
@@ -9,7 +9,7 @@ const WIDTH: usize = 80;
 const NAME_WIDTH: usize = 24;
 
 /// Draws each network as a tree with its containers. Empty lines separate trees of several lines.
-pub(crate) fn draw(networks: &[Network], style: Style) -> String {
+pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
     let mut text = String::new();
     let mut after_long_tree = false;
     for tree in networks.iter().map(|network| draw_network(network, style)) {
@@ -23,7 +23,7 @@ pub(crate) fn draw(networks: &[Network], style: Style) -> String {
     text
 }
 
-fn draw_network(network: &Network, style: Style) -> String {
+fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
     let details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - 2);

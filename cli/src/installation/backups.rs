@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cni::Error;
 use libcni::plugin_choice::UNIQUE_PLUGIN;
-use networks::repair::adopt::REPLACED;
+use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;
 

@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use cni::Error;
-use networks::repair::adopt::REPLACED;
+use networks::repair::mark_endpoints::REPLACED;
 use serde::{Deserialize, Serialize};
 use system::file;
 

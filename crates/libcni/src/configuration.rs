@@ -45,7 +45,7 @@ pub struct NetworkConfig {
     /// Empty if the network is built in, or the configuration was saved with an attachment.
     pub file: PathBuf,
     /// Whether the network is known only by the saved result of a container. Its file is elsewhere, or nowhere.
-    pub is_of_result: bool,
+    pub is_from_cached_result: bool,
     /// What engines know about the network.
     pub metadata: Metadata,
 }
@@ -96,7 +96,7 @@ impl NetworkConfig {
             plugins,
             bytes,
             file: file.to_owned(),
-            is_of_result: false,
+            is_from_cached_result: false,
         })
     }
 
@@ -136,7 +136,7 @@ impl NetworkConfig {
             plugins: vec![plugin],
             bytes,
             file,
-            is_of_result: false,
+            is_from_cached_result: false,
             metadata,
         })
     }
@@ -203,7 +203,7 @@ impl NetworkConfig {
 
     /// Whether the network exists without a file and without a container.
     pub fn is_built_in(&self) -> bool {
-        self.file.as_os_str().is_empty() && !self.is_of_result
+        self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
 
     /// When the file was written.

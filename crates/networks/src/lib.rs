@@ -8,15 +8,15 @@
 //! | module | contents |
 //! |---|---|
 //! | [`watch`] | `cnm repair --watch` |
-//! | [`health`] | `cnm status` |
+//! | [`status`] | `cnm status` |
 //! | [`upgrade`] | what `cnm upgrade` does and says about other firewalls |
-//! | [`guarded_ports`] | which published ports cnm opens in firewalls that drop by default |
+//! | [`default_drop`] | which published ports cnm opens in firewalls that drop by default |
 //! | [`repair`] | restores what other programs have changed |
 //! | [`connect`] | connects, disconnects and checks containers |
 //! | [`create`] | creates networks: settings, defaults, subnet pools and checks |
 //! | [`remove`] | removes networks, prunes, uninstalls, and hands containers over to other plugins |
 //! | `held_ports` | which container has which port of the host |
-//! | [`readiness`] | whether containers can be connected to a network |
+//! | [`cni_status`] | whether containers can be connected to a network |
 //! | [`ingress`] | lets a host without a container take part in an overlay |
 //! | [`podman_copies`] | copies of podman's overlays |
 //! | [`cluster`] | requests to `overlay-agent`, membership, and the definitions of overlays |
@@ -33,25 +33,25 @@
 //! | `misspelling` | the word that was probably meant |
 
 pub mod cluster;
+pub mod cni_status;
 pub mod connect;
 pub mod create;
 mod daemon_socket;
+pub mod default_drop;
 pub mod error;
-pub mod guarded_ports;
-pub mod health;
 mod held_ports;
 pub mod ingress;
 mod misspelling;
 pub mod mtu;
+pub mod multi_engine;
 pub mod new_network;
 pub mod podman_copies;
 pub mod privileges;
 pub mod properties;
 pub mod readable;
-pub mod readiness;
 pub mod remove;
 pub mod repair;
-pub mod shared_overlay;
+pub mod status;
 pub mod store;
 pub mod subnets;
 pub mod target;

@@ -11,7 +11,7 @@ use libcni::runtime::{Runtime, is_rootless_podman};
 use system::file::{self, Access, Durability};
 
 use crate::cluster::definitions;
-use crate::shared_overlay;
+use crate::multi_engine;
 
 /// Has the CNI configuration of each network, in a file with its name.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
@@ -30,7 +30,7 @@ pub fn has_copy(network: &str) -> bool {
 /// # Errors
 /// If the networks cannot be read.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    let mut networks = shared_overlay::descriptions(runtime)?;
+    let mut networks = multi_engine::descriptions(runtime)?;
     networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::definition(network).is_some());
     Ok(networks)
 }

@@ -32,7 +32,7 @@ pub struct Selector {
 }
 
 /// A selector, and what it names.
-pub(crate) struct Target<'a> {
+pub(crate) struct ResolvedSelector<'a> {
     pub selector: &'a Selector,
     /// The name of the network.
     pub network: String,
@@ -44,7 +44,7 @@ pub(crate) struct Target<'a> {
     container_ifname: Option<String>,
 }
 
-impl<'a> Target<'a> {
+impl<'a> ResolvedSelector<'a> {
     /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file
     /// names.
     ///

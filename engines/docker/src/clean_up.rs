@@ -11,8 +11,8 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::lock;
 use linux::named_netns;
 use model::LockMode;
+use networks::multi_engine;
 use networks::remove::prune::{PruneOptions, prune};
-use networks::shared_overlay;
 use networks::store::docker as saved;
 
 use crate::api::{self, NetworkInfo};
@@ -28,7 +28,7 @@ pub(crate) fn clean_up(runtime: &Runtime) {
 }
 
 fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
-    let (networks, attachments) = (shared_overlay::descriptions(runtime)?, runtime.attachments()?);
+    let (networks, attachments) = (multi_engine::descriptions(runtime)?, runtime.attachments()?);
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         // The kernel deletes a network namespace a moment after the last process. `prune` keeps a container until then.
         let has_ended = |attachment: &&Attachment| {

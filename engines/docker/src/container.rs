@@ -16,7 +16,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{Sandbox, lock};
 use model::errno::EEXIST;
 use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
-use networks::shared_overlay;
+use networks::multi_engine;
 use networks::store::docker::DOCKERS_PORTS;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ pub enum Containers {
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
-    let networks = shared_overlay::descriptions(runtime).unwrap_or_default();
+    let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         if let Err(error) = follow_docker(runtime, network, is_selected, api::TIMEOUT) {
             eprintln!("warning: network {}: {error}", network.name);

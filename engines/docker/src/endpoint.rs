@@ -28,7 +28,7 @@ const IFNAME_PREFIX: &str = "cnm";
 /// The addresses and options from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
 /// repeat them.
 #[derive(Debug, Serialize, Deserialize)]
-struct Endpoint {
+struct SavedEndpoint {
     addresses: Vec<IpAddr>,
     mac: String,
     ifname: Option<String>,
@@ -43,7 +43,7 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     let Interface { address, address_ipv6, mac_address } = &request.interface;
     let addresses: Vec<IpAddr> = address.iter().chain(address_ipv6).map(|address| address.addr()).collect();
     let chosen = addresses.first().filter(|_| mac_address.is_empty()).map(|address| Mac::of_ip(*address).to_string());
-    let endpoint = Endpoint {
+    let endpoint = SavedEndpoint {
         addresses,
         mac: chosen.clone().unwrap_or_else(|| mac_address.clone()),
         ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
@@ -62,7 +62,7 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 /// Any failure. Then everything that was done is undone.
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let (network, netns) = (network(runtime, request)?, &request.sandbox_key);
-    let Endpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
+    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
         .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
 
     // Docker sets sysctls only for an interface that it moves into the container itself.

@@ -16,12 +16,12 @@ use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
 use networks::error::Cause;
-use networks::new_network::{Driver, INTERFACE_PREFIX, NewNetwork, shared_options};
+use networks::new_network::{Driver, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::privileges::quote;
 use networks::remove::remove_network;
 use networks::store::docker::{self as saved, DockerNetwork};
 use networks::subnets::{self, find_overlap};
-use networks::{ingress, shared_overlay, store};
+use networks::{ingress, multi_engine, store};
 use serde_json::{Value, json};
 use system::wait::try_wait_until;
 
@@ -104,8 +104,8 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     if let Some(existing) = existing {
         // Now, because the other program may remove the network before Docker's first container.
         let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
-        shared_overlay::take_over(&mut joined, Origin::Docker, &networks)?;
-        check_taken_over(&new, &joined)?;
+        multi_engine::inherit_options(&mut joined, Origin::Docker, &networks)?;
+        check_inherited_options(&new, &joined)?;
         new.options = joined.options;
     } else {
         complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks).map_err(|error| {
@@ -122,7 +122,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 }
 
 /// Fails if Docker's own gateway and resolver would let containers out of a network that it joins.
-fn check_taken_over(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
+fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
     let name = &joined.name;
     if stated.internal {
         return Ok(());
@@ -132,7 +132,7 @@ fn check_taken_over(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), E
             .with_details("remove it in Docker, and create it again with --internal"));
     }
 
-    let (stated, joined) = (shared_options(&stated.options), shared_options(&joined.options));
+    let (stated, joined) = (cluster_options(&stated.options), cluster_options(&joined.options));
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
         if let Some(value) = joined.get(option) {
             let msg =
@@ -148,7 +148,7 @@ fn check_taken_over(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), E
 /// The overlay of `cnm` or podman that has exactly these subnets.
 fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Option<&'a NetworkConfig> {
     let subnets = BTreeSet::from_iter(subnets.iter().copied());
-    let mut overlays = networks.iter().filter(|network| shared_overlay::is_joinable(network, Origin::Docker));
+    let mut overlays = networks.iter().filter(|network| multi_engine::is_joinable(network, Origin::Docker));
     overlays.find(|network| BTreeSet::from_iter(network.ip_subnets()) == subnets)
 }
 
@@ -224,7 +224,7 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
 /// If something cannot be removed.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
-    let is_shared = shared_overlay::other_user(runtime, network)?.is_some();
+    let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
     attached_to(&attachments, &network.name)
         .filter(|attachment| !is_shared || is_endpoint(network, attachment))
         .try_for_each(|attachment| disconnect(runtime, network, attachment))?;
@@ -307,13 +307,13 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
 
     let mut new = network.to_new_network();
-    let existing = shared_overlay::take_over(&mut new, Origin::Docker, &networks)?;
-    check_taken_over(&network, &new)?;
+    let existing = multi_engine::inherit_options(&mut new, Origin::Docker, &networks)?;
+    check_inherited_options(&network, &new)?;
     network.options = new.options;
 
     let cni = network.to_cni(&runtime.config_dir)?;
     if let Some(existing) = existing {
-        shared_overlay::check_same(&cni, existing)?;
+        multi_engine::check_same(&cni, existing)?;
         return network.write().map(|()| cni);
     }
     check_bridge(&cni, &networks)?;

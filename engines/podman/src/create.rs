@@ -10,7 +10,7 @@ use networks::create::defaults::{Choices, Defaults};
 use networks::error::NetworkError;
 use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families};
 use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
-use networks::{mtu, shared_overlay, store};
+use networks::{mtu, multi_engine, store};
 use serde_json::{Value, json};
 
 use crate::rootless::check_driver;
@@ -68,7 +68,7 @@ fn complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let chosen = new.options.clone();
-    let existing = shared_overlay::take_over(&mut new, Origin::Podman, &networks)?;
+    let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     document["internal"] = json!(new.internal);
     for (name, value) in new.options.iter().filter(|(name, _)| !chosen.contains_key(*name)) {
         document["options"][name] = json!(value);
@@ -114,7 +114,7 @@ fn complete(
     let network =
         NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() }, ..network };
     if let Some(existing) = existing {
-        shared_overlay::check_same(&network, existing)?;
+        multi_engine::check_same(&network, existing)?;
         return Ok(document);
     }
     check_bridge(&network, &networks)?;

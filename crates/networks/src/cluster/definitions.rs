@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
-use crate::new_network::{Driver, NewNetwork, NewSubnet, derived_vni, shared_options};
+use crate::new_network::{Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::properties::is_internal;
 
 /// The names of the option for the MTU.
@@ -37,7 +37,7 @@ struct List {
 
 /// Takes over what the user has not chosen from the definition of the network on other hosts. Does nothing if no host
 /// has it, or the agent does not run.
-pub fn take_over(new: &mut NewNetwork) {
+pub fn inherit_options(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
     }
@@ -141,7 +141,7 @@ pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
-        options.get_or_insert_with(|| shared_options(&flags.options));
+        options.get_or_insert_with(|| cluster_options(&flags.options));
         new.dns &= !flags.disable_dns;
         if new.dns_servers.is_empty() {
             new.dns_servers = flags.dns;
@@ -248,7 +248,7 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         encrypted: conf.flag("encrypted").ok()?,
         ingress: conf.flag("ingress").ok()?,
         internal: Some(is_internal(network)),
-        options: (network.metadata.origin != Origin::Other).then(|| shared_options(&network.metadata.options)),
+        options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),
         version: None,
         creator: None,
     })

@@ -23,18 +23,18 @@ use model::{LockMode, Mac};
 use netfilter::HostFirewall;
 use serde_json::json;
 
+use crate::cni_status::host_addresses::check_host_addresses;
+use crate::cni_status::{default_bridge, unknown_keys};
 use crate::connect::attach::Connector;
 use crate::connect::endpoint_options::DriverOptions;
 use crate::connect::gateway_order::GatewayOrder;
 use crate::connect::host_ports::check_host_ports;
 use crate::connect::publish::Publish;
-use crate::create::adopt;
+use crate::create::remote_overlays;
+use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::driver;
-use crate::readiness::host_addresses::check_host_addresses;
-use crate::readiness::refused_packets::check_forwarding;
-use crate::readiness::{default_bridge, unknown_keys};
-use crate::target::{DEFAULT_IFNAME, Selector, Target};
+use crate::target::{DEFAULT_IFNAME, ResolvedSelector, Selector};
 use crate::{held_ports, store};
 
 /// The options of `docker network connect`.
@@ -66,8 +66,8 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
-    adopt::adopt(runtime, &selector.network)?;
-    let target = Target::new(runtime, &selector)?;
+    remote_overlays::create_if_remote(runtime, &selector.network)?;
+    let target = ResolvedSelector::new(runtime, &selector)?;
 
     // Read the network under its lock: another command may be removing it.
     let mut connector = Connector::lock(runtime, &target.network, LockMode::Shared, &target.sandbox.path)?;
@@ -109,7 +109,7 @@ const DEFAULT_PREFIX: &str = "eth";
 
 /// Chooses the name of the interface: that of `--ifname`, that by which the sandbox is already connected to the
 /// network, or the first of eth0, eth1, … that does not exist. The network can have another `prefix` than `eth`.
-fn choose_ifname(target: &Target<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
+fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
     let saved = target.find_attachments(attachments);
     match target.selector.ifname.as_ref().or(saved.first().map(|saved| &saved.ifname)) {
         Some(ifname) => Ok(ifname.clone()),
@@ -126,7 +126,7 @@ fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
 /// Checks that a container of the network `none` gets no other network, like Docker.
 fn check_none(
     runtime: &Runtime,
-    target: &Target<'_>,
+    target: &ResolvedSelector<'_>,
     network: &NetworkConfig,
     attachments: &[Attachment],
 ) -> Result<(), Error> {
@@ -235,7 +235,7 @@ fn add_settings(
 /// ADD is undone.
 fn remove_earlier_attachment(
     connector: &mut Connector<'_>,
-    target: &Target<'_>,
+    target: &ResolvedSelector<'_>,
     earlier: &Attachment,
     prefix: &str,
 ) -> Result<(), Error> {
@@ -277,7 +277,7 @@ pub fn disconnect(
     selector: &Selector,
     options: DisconnectOptions,
 ) -> Result<(Attachment, bool), Error> {
-    let target = Target::new(runtime, selector)?;
+    let target = ResolvedSelector::new(runtime, selector)?;
     let _lock = lock(&target.sandbox.path)?;
     let attachments = runtime.attachments()?;
     let (attachment, is_saved) = match target.find_attachment(&attachments, "disconnect")? {
@@ -306,7 +306,7 @@ pub fn disconnect(
 /// The attachment for a DEL that removes anything that is left of a sandbox that is not connected.
 fn unsaved_attachment(
     runtime: &Runtime,
-    target: &Target<'_>,
+    target: &ResolvedSelector<'_>,
     attachments: &[Attachment],
     must_exist: bool,
 ) -> Result<Attachment, Error> {
@@ -335,7 +335,7 @@ fn unsaved_attachment(
 /// # Errors
 /// The first difference that a plugin finds. Code 3 if the sandbox is not connected.
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool), Error> {
-    let target = Target::new(runtime, selector)?;
+    let target = ResolvedSelector::new(runtime, selector)?;
     let attachments = runtime.attachments()?;
     let Some(attachment) = target.find_attachment(&attachments, "check")? else {
         let ifname = selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);

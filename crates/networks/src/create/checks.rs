@@ -11,13 +11,13 @@ use libcni::runtime::{ContainerVariables, Runtime};
 use model::Family;
 use serde_json::{Value, json};
 
+use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
-use crate::create::settings::Settings;
+use crate::create::settings::CreateSettings;
 use crate::error::{Cause, NetworkError};
 use crate::mtu;
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, LIMITS, name_option};
 use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
-use crate::readiness::{check_plugins, is_invalid_configuration};
 use crate::subnets::{self, UsedSubnet, find_overlap};
 
 /// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an
@@ -154,7 +154,7 @@ pub fn complete_subnets(
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has[1] {
-        let subnet = Settings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
+        let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
@@ -174,7 +174,7 @@ fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<I
         })?;
         return Ok(subnet);
     }
-    let pools = Settings::read()?.pools();
+    let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
     if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
         eprintln!("note: containers get addresses of {subnet}; use --subnet for those of the parent's network");

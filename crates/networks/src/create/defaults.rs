@@ -8,10 +8,10 @@ use model::Family;
 use serde_json::Value;
 
 use crate::cluster::definitions;
-use crate::create::settings::{FILE, Settings};
+use crate::create::settings::{CreateSettings, FILE};
 use crate::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
-use crate::new_network::{Driver, complete_default_routes, is_of_host};
+use crate::new_network::{Driver, complete_default_routes, may_differ_between_hosts};
 use crate::store;
 
 type OptionValues = BTreeMap<String, String>;
@@ -101,12 +101,12 @@ impl Defaults {
     /// # Errors
     /// If the file is not valid.
     pub fn for_network(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
-        let mut defaults = Settings::read()?.network_options(driver.name())?;
+        let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
         let is_local =
             || store::read_networks(runtime).is_ok_and(|all| all.networks.iter().any(|one| one.name == name));
         if driver == Driver::Overlay && !defaults.is_empty() && (definitions::find(name).is_some() || is_local()) {
             defaults.retain(|option, value| {
-                let applies = option == "encrypted" || is_of_host(option);
+                let applies = option == "encrypted" || may_differ_between_hosts(option);
                 if !applies {
                     eprintln!("note: {name} exists already, so it does not get {option}={value} of {FILE}");
                 }

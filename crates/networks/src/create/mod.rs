@@ -1,9 +1,9 @@
 //! Creates a network: writes its CNI configuration file.
 
-pub mod adopt;
 pub mod checks;
 pub mod defaults;
 mod pool;
+pub mod remote_overlays;
 pub mod settings;
 
 use std::collections::BTreeMap;
@@ -17,14 +17,14 @@ use libcni::runtime::Runtime;
 use serde_json::{Value, json};
 
 use crate::cluster::definitions;
+use crate::cni_status::default_bridge;
+use crate::cni_status::host_addresses::check_host_addresses;
+use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
 use crate::create::defaults::{Choices, Defaults};
 use crate::error::NetworkError;
 use crate::new_network::options::{families, json_or_text, name_option};
 use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
-use crate::readiness::default_bridge;
-use crate::readiness::host_addresses::check_host_addresses;
-use crate::readiness::{check_plugins, is_invalid_configuration};
 use crate::{ingress, mtu, store};
 
 /// The options of `docker network create` and `podman network create`.
@@ -93,7 +93,8 @@ fn create_with_options(
     }
     if flags.ignore
         && driver != Driver::Overlay
-        && let Some(overlay) = adopt::list(runtime, &networks).into_iter().find(|overlay| overlay.name == *name)
+        && let Some(overlay) =
+            remote_overlays::list(runtime, &networks).into_iter().find(|overlay| overlay.name == *name)
     {
         return Ok(overlay);
     }
@@ -118,8 +119,8 @@ fn create_with_options(
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
     definitions::define(&network);
-    if let Some(network) = adopt::hiding(std::slice::from_ref(&network)).next() {
-        eprintln!("warning: network {name}: {}", adopt::hiding_error(network));
+    if let Some(network) = remote_overlays::hiding(std::slice::from_ref(&network)).next() {
+        eprintln!("warning: network {name}: {}", remote_overlays::hiding_error(network));
     }
     if ingress::has_ingress(&network)
         && let Err(error) = ingress::join(runtime, &network)
@@ -148,7 +149,7 @@ fn build_conflist(
         options,
         labels: flags.label.iter().cloned().collect(),
     };
-    definitions::take_over(&mut new);
+    definitions::inherit_options(&mut new);
     if new.internal && !flags.internal {
         eprintln!("note: {} is created with --internal, as on the other hosts", new.name);
     }

@@ -111,10 +111,10 @@ pub(crate) fn derived_ula(network: &str) -> IpNet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::create::settings::Settings;
+    use crate::create::settings::CreateSettings;
 
     fn pools(text: &str) -> Pools {
-        Settings::parse(&format!("default-address-pools = {text}")).unwrap().pools()
+        CreateSettings::parse(&format!("default-address-pools = {text}")).unwrap().pools()
     }
 
     fn used(subnets: &[&str]) -> Vec<UsedSubnet> {

@@ -22,14 +22,14 @@ const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/1
 /// The content of the file. The names are those of Docker's `daemon.json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Settings {
+pub struct CreateSettings {
     /// Where new networks get their subnets from.
     default_address_pools: Option<Vec<Pool>>,
     /// The options of new networks, by the name of the driver.
     default_network_opts: BTreeMap<String, BTreeMap<String, Value>>,
 }
 
-impl Settings {
+impl CreateSettings {
     /// Reads the file. There are no settings if it does not exist, or if only root may read it.
     ///
     /// # Errors
@@ -98,13 +98,13 @@ mod tests {
 
     #[test]
     fn network_options_are_texts_numbers_or_booleans() {
-        let settings = Settings::parse(
+        let settings = CreateSettings::parse(
             "[default-network-opts.bridge]\n\"com.docker.network.driver.mtu\" = 1400\nicc = false\nisolate = \"strict\"\n",
         );
         let options = settings.unwrap().network_options("bridge").unwrap();
         let options: Vec<String> = options.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(options, ["com.docker.network.driver.mtu=1400", "icc=false", "isolate=strict"]);
-        assert!(Settings::parse("").unwrap().network_options("bridge").unwrap().is_empty());
+        assert!(CreateSettings::parse("").unwrap().network_options("bridge").unwrap().is_empty());
     }
 
     #[test]
@@ -115,7 +115,7 @@ mod tests {
             ("default-address-pools = [{ base = \"x\", size = 24 }]", "TOML parse error"),
             ("pools = []", "TOML parse error"),
         ] {
-            let found = Settings::parse(text).unwrap_err();
+            let found = CreateSettings::parse(text).unwrap_err();
             assert!(
                 found.msg.starts_with(error) && found.details.contains("expected: default-address-pools"),
                 "{found}"

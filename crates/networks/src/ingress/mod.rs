@@ -27,7 +27,7 @@ pub fn has_ingress(network: &NetworkConfig) -> bool {
 }
 
 /// Whether a host needs the links and rules of a network without a container, to reach those of other hosts.
-pub fn stays(network: &NetworkConfig) -> bool {
+pub fn exists_without_containers(network: &NetworkConfig) -> bool {
     has_ingress(network) || has_overlay_flag(network, "podNetwork")
 }
 
@@ -36,7 +36,8 @@ fn has_overlay_flag(network: &NetworkConfig, key: &str) -> bool {
     plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag(key).unwrap_or_default()
 }
 
-/// Calls [`join`] for the selected networks that [stay](stays), also after a failure.
+/// Calls [`join`] for the selected networks that [exist without containers](exists_without_containers).
+/// Continues after a failure.
 ///
 /// # Errors
 /// All errors of [`join`].
@@ -50,18 +51,18 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// The networks that [stay](stays), and that this host can join.
+/// The networks that [exist without containers](exists_without_containers), and that this host can join.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     // Without a copy, the links of a network would stay when podman removes it.
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
-    networks.retain(|network| stays(network) && is_removable(network));
+    networks.retain(|network| exists_without_containers(network) && is_removable(network));
     Ok(networks)
 }
 
-/// Creates what is missing of the links and rules of a network that [stays], so that this host takes part in it
-/// without a container. If it has one, only `overlay-agent` is informed. Does nothing if the network was removed since
-/// it was read.
+/// Creates the missing links and rules of a network that [exists without containers](exists_without_containers).
+/// If the network has a container on this host, only `overlay-agent` is informed. Does nothing if the network was
+/// removed since it was read.
 ///
 /// An empty sandbox is connected for a moment. The links and rules stay.
 ///

@@ -1,7 +1,7 @@
 //! Removes networks.
 
-pub mod hand_over;
 pub mod prune;
+pub mod revert_to_reference;
 pub mod uninstall;
 mod unknown;
 
@@ -20,10 +20,10 @@ use model::{LockMode, Owner};
 use system::progress;
 
 use crate::cluster::definitions;
+use crate::cni_status::is_invalid_configuration;
 use crate::properties::has_pod_routes;
-use crate::readiness::is_invalid_configuration;
 use crate::remove::prune::{PruneOptions, Pruner, Report};
-use crate::{ingress, shared_overlay, store};
+use crate::{ingress, multi_engine, store};
 
 /// Removes the networks that [`prune::unused_networks`] has found. Continues after a failure.
 ///
@@ -91,7 +91,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
         // Another command has removed the network since it was read.
         return Ok(Report::new(name));
     }
-    if let Some(program) = shared_overlay::other_user(runtime, network)? {
+    if let Some(program) = multi_engine::other_engine(runtime, network)? {
         disconnect_own_containers(runtime, network, force)?;
         eprintln!("note: {name} stays on this host, because {program} has it, too");
         return delete_file(network).map(|()| Report::new(name));

@@ -23,8 +23,8 @@ use system::progress;
 use system::wait::try_wait_until;
 
 use crate::cluster::definitions;
+use crate::cni_status::request_of_1_1_0;
 use crate::ingress::has_ingress;
-use crate::readiness::request_of_1_1_0;
 use crate::remove::unknown;
 use crate::store;
 use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};

@@ -19,10 +19,10 @@ use netfilter::HostFirewall;
 use system::lock::LOCK_FILES;
 
 use crate::cluster::membership;
-use crate::readiness::default_bridge;
+use crate::cni_status::default_bridge;
 use crate::remove::prune::{self, PruneOptions};
 use crate::remove::remove_network;
-use crate::{shared_overlay, store};
+use crate::{multi_engine, store};
 
 /// The directories with state that cnm creates when it needs them, and shares with runtimes and other plugins.
 pub const STATE_DIRECTORIES: [&str; 6] = [
@@ -83,7 +83,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         ));
     }
 
-    for network in shared_overlay::descriptions(runtime)? {
+    for network in multi_engine::descriptions(runtime)? {
         let engine = match network.metadata.origin {
             Origin::Podman => "podman",
             Origin::Docker => "docker",

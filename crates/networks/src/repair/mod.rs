@@ -1,9 +1,9 @@
 //! Restores what other programs have changed since containers were connected.
 
-pub mod adopt;
 mod dhcp_lease;
 pub(crate) mod follow_podman;
 pub mod host;
+pub mod mark_endpoints;
 
 use std::collections::HashSet;
 

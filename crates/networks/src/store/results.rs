@@ -23,7 +23,7 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
         }
 
         networks.retain(|network| network.name != saved.name);
-        networks.push(NetworkConfig { is_of_result: true, ..saved });
+        networks.push(NetworkConfig { is_from_cached_result: true, ..saved });
     }
 }
 

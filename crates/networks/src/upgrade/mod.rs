@@ -21,9 +21,9 @@ use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
 use system::{programs, text};
 
-use crate::guarded_ports::{self, DroppingChain, dropping_chains, left_to_ufw, list, ufw_commands};
+use crate::default_drop::forwarding::{examine_forwarding, forwarding_device};
+use crate::default_drop::{self, DefaultDropChain, default_drop_chains, left_to_ufw, list, ufw_commands};
 use crate::ingress::has_ingress;
-use crate::readiness::refused_packets::{examine_forwarding, forwarding_device};
 use crate::repair::repair;
 use crate::store;
 use ufw_rules::{AllowRule, Subnet};
@@ -34,7 +34,7 @@ const EARLIER_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 /// What an upgrade has found before it repairs the containers.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
-    chains_before: Vec<DroppingChain>,
+    chains_before: Vec<DefaultDropChain>,
     decision: Decision,
 }
 
@@ -61,7 +61,7 @@ impl FirewallUpgrade {
     /// # Errors
     /// If rules cannot be read, or a file cannot be written. Then it can be repeated.
     pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
-        let mut upgrade = Self { chains_before: dropping_chains()?, decision: Decision::NotNeeded };
+        let mut upgrade = Self { chains_before: default_drop_chains()?, decision: Decision::NotNeeded };
         let is_earlier = |version: &str| EARLIER_VERSIONS.iter().any(|earlier| version.starts_with(earlier));
         let is_from_earlier = previous_version.is_some_and(is_earlier) || is_settings_upgrade_pending();
         if !is_from_earlier {
@@ -78,10 +78,10 @@ impl FirewallUpgrade {
     }
 
     /// Describes the `chains` as they are after the repair, and names the ports that the upgrade has changed.
-    pub fn describe(&self, chains: &[DroppingChain]) -> String {
+    pub fn describe(&self, chains: &[DefaultDropChain]) -> String {
         let mut text = String::new();
         let mut chains = chains.to_vec();
-        chains.retain(DroppingChain::has_ports);
+        chains.retain(DefaultDropChain::has_ports);
         match &self.decision {
             Decision::NotNeeded => {}
             Decision::UfwInactive => {
@@ -116,7 +116,7 @@ impl FirewallUpgrade {
                 text += &format!("the upgrade has added rules that open these ports in {name}: {}\n", list(&opened));
             }
         }
-        text + &guarded_ports::describe(&chains)
+        text + &default_drop::describe(&chains)
     }
 }
 

@@ -24,11 +24,11 @@ fn users_directory() -> Option<PathBuf> {
 }
 
 /// Whether a network is one of rootless podman.
-pub fn is_of_user(network: &NetworkConfig) -> bool {
+pub fn is_rootless(network: &NetworkConfig) -> bool {
     users_directory().is_some_and(|directory| network.file.starts_with(directory))
 }
 
 /// Whether this process reaches the containers of a network.
 pub fn is_here(network: &NetworkConfig) -> bool {
-    is_rootless_podman() == is_of_user(network)
+    is_rootless_podman() == is_rootless(network)
 }

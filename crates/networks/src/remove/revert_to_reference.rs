@@ -28,10 +28,10 @@ use system::programs::is_own_binary;
 
 use crate::store;
 
-/// What [`hand_over`] has done and found.
+/// What [`revert_to_reference`] has done and found.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct HandOver {
+pub struct RevertReport {
     /// The containers that the next plugins can disconnect, and start again as they are.
     pub handed_over: Vec<Container>,
     /// The containers that need something of cnm.
@@ -56,7 +56,7 @@ pub struct Container {
 ///
 /// # Errors
 /// If the containers cannot be listed. A container that cannot be handed over is no error, but is reported.
-pub fn hand_over(runtime: &Runtime, leaving: Option<&Path>) -> Result<HandOver, Error> {
+pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<RevertReport, Error> {
     let (attachments, locator) = (runtime.attachments()?, Locator::default());
     let mut successors = Successors { runtime, leaving, known: BTreeMap::new(), versions: BTreeMap::new() };
     let mut firewall = HostFirewall::new(linux::is_own_address);
@@ -76,7 +76,7 @@ pub fn hand_over(runtime: &Runtime, leaving: Option<&Path>) -> Result<HandOver, 
                     "its network driver is removed, so its runtime can neither disconnect it nor free its ports".into(),
                 ]
             }
-            Ok(network) => successors.take_over(&mut firewall, &network, &located, has_ports),
+            Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, has_ports),
             Err(error) => vec![error.to_string()],
         };
         containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
@@ -98,7 +98,7 @@ pub fn hand_over(runtime: &Runtime, leaving: Option<&Path>) -> Result<HandOver, 
     let needs = needs.map(|network| (network.name.clone(), successors.find_needs_of_network(network)));
     let networks_to_change = needs.filter(|(_, reasons)| !reasons.is_empty()).collect();
     let (handed_over, to_restart) = containers.into_iter().partition(|container| container.reasons.is_empty());
-    Ok(HandOver { handed_over, to_restart, networks_to_change })
+    Ok(RevertReport { handed_over, to_restart, networks_to_change })
 }
 
 /// The plugins that runtimes call from now on.
@@ -162,7 +162,7 @@ impl Successors<'_> {
     }
 
     /// Converts the rules of an attachment. Returns what it still needs of cnm.
-    fn take_over(
+    fn convert_attachment(
         &mut self,
         firewall: &mut HostFirewall,
         network: &NetworkConfig,

@@ -39,7 +39,7 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 ///
 /// # Errors
 /// If the attachments cannot be read.
-pub fn adopt_endpoints(runtime: &Runtime) -> Result<usize, Error> {
+pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let (attachments, locator) = (runtime.attachments()?, Locator::default());
     let mut times = HashMap::new();
     let mut count = 0;

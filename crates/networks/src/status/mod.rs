@@ -29,13 +29,13 @@ use system::progress;
 pub use self::daemons::Daemon;
 pub use self::findings::{Findings, Problem};
 use crate::cluster::{agent, definitions};
-use crate::create::adopt;
+use crate::create::remote_overlays;
 use crate::daemon_socket::Listener;
-use crate::guarded_ports::{DroppingChain, dropping_chains};
+use crate::default_drop::{DefaultDropChain, default_drop_chains};
 use crate::properties::driver;
 use crate::repair::host;
 use crate::store::conflist::is_for_pods;
-use crate::{readiness, shared_overlay, store};
+use crate::{cni_status, multi_engine, store};
 
 /// What is never examined.
 const OUT_OF_REACH: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
@@ -43,7 +43,7 @@ const NEXT_START: &str = "that containers can be started";
 
 /// A network of this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Network {
+pub struct NetworkStatus {
     /// Its name.
     pub name: String,
     /// Docker's name of its driver.
@@ -62,7 +62,7 @@ pub struct Report {
     /// All daemons.
     pub daemons: Vec<Daemon>,
     /// All networks, but built-in ones only if they have containers.
-    pub networks: Vec<Network>,
+    pub networks: Vec<NetworkStatus>,
     /// The other hosts of the cluster.
     pub hosts: Vec<Host>,
     /// What is wrong, and what was examined.
@@ -70,7 +70,7 @@ pub struct Report {
     pub findings: Findings,
     /// The firewall chains that drop by default, and see packets of published ports.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
-    pub dropping_chains: Vec<DroppingChain>,
+    pub default_drop_chains: Vec<DefaultDropChain>,
     /// Whose firewall rules are stale. That is no problem: a runtime may be about to delete them.
     #[serde(rename = "staleRules", skip_serializing_if = "Option::is_none")]
     pub stale_rules: Option<String>,
@@ -89,7 +89,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     for (file, reason) in content.invalid_files {
         let text = String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()).into_owned();
         let is_its_file =
-            |network: &NetworkConfig| network.is_of_result && text.contains(&format!("{:?}", network.name));
+            |network: &NetworkConfig| network.is_from_cached_result && text.contains(&format!("{:?}", network.name));
         let problem = Problem::new(format!("{} cannot be used: {reason}", file.display()), "correct or delete it");
         report.findings.add(problem, is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file));
     }
@@ -97,10 +97,11 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let is_agent_down = report.add_cluster(&networks);
     let findings = &mut report.findings;
     if !is_agent_down {
-        let problem = |network: &NetworkConfig| Problem::in_network(&network.name, adopt::hiding_error(network));
-        findings.problems.extend(adopt::hiding(&networks).map(problem));
+        let problem =
+            |network: &NetworkConfig| Problem::in_network(&network.name, remote_overlays::hiding_error(network));
+        findings.problems.extend(remote_overlays::hiding(&networks).map(problem));
     }
-    report.daemons.extend(daemons::examine(findings, &shared_overlay::descriptions(runtime)?));
+    report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
     containers::examine_ports(findings, runtime, &attachments, None);
@@ -108,7 +109,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let name = &network.name;
         // Its plugin would only repeat that the agent does not answer.
         let is_cut_off = is_agent_down && definitions::definition(network).is_some();
-        let error = if is_cut_off { None } else { examine_readiness(findings, runtime, network).err() };
+        let error = if is_cut_off { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !is_cut_off && error.is_none();
         if let Some(error) = error {
             findings.add(Problem::in_network(name, error), is_used(runtime, network, &attachments));
@@ -118,7 +119,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let (ready, containers) =
             (can_start && !findings.has_problem_in(name), attached_to(&attachments, name).count());
         let (name, driver) = (name.clone(), driver(network).to_owned());
-        report.networks.push(Network { name, driver, containers, unchecked, ready });
+        report.networks.push(NetworkStatus { name, driver, containers, unchecked, ready });
     }
 
     containers::note_unsaved(findings, &attachments, None);
@@ -136,11 +137,11 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
         || attached_to(attachments, &network.name).any(|one| locator.netns_state(one) != NetnsState::Deleted)
 }
 
-/// Like [`readiness::status`], and notes what was examined.
-fn examine_readiness(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+/// Like [`cni_status::check_network`], and notes what was examined.
+fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
     // Its runtime may have the plugins in a directory of its own.
-    if network.is_of_result
+    if network.is_from_cached_result
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.kind))
     {
         let reason = format!("CNI_PATH has no plugin {} of cnm", plugin.kind);
@@ -149,7 +150,7 @@ fn examine_readiness(findings: &mut Findings, runtime: &Runtime, network: &Netwo
     }
 
     ignored_keys::examine_plugins(findings, runtime, network);
-    let has_status = readiness::status(runtime, network)?;
+    let has_status = cni_status::check_network(runtime, network)?;
     if has_status {
         findings.note(NEXT_START, Ok(()));
     } else if is_root() {
@@ -163,11 +164,11 @@ fn examine_readiness(findings: &mut Findings, runtime: &Runtime, network: &Netwo
 pub struct NetworkReport {
     /// The network.
     pub network: NetworkConfig,
-    /// See [`readiness::status`].
+    /// See [`cni_status::check_network`].
     pub has_status: bool,
     /// What is wrong with its containers, and what was examined.
     pub findings: Findings,
-    /// See [`Network::unchecked`].
+    /// See [`NetworkStatus::unchecked`].
     pub unchecked: usize,
 }
 
@@ -176,14 +177,14 @@ pub struct NetworkReport {
 /// # Errors
 /// If there is no such network, or no container can be connected to it.
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
-    let network = match adopt::find(runtime, argument) {
+    let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
-            adopt::describe(&network.name).map(|_| network)?
+            remote_overlays::describe(&network.name).map(|_| network)?
         }
         _ => store::described_network(runtime, argument)?,
     };
     let mut findings = Findings::default();
-    let has_status = examine_readiness(&mut findings, runtime, &network)?;
+    let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
         findings.not_examined.push("the host and the containers: run it as root".into());
         return Ok(NetworkReport { network, has_status, findings, unchecked: 0 });
@@ -214,14 +215,14 @@ impl Report {
         if let Err(error) = FirewallSettings::read() {
             self.findings.problems.push(Problem::new(error.to_string(), "correct or delete the file"));
         }
-        self.dropping_chains = dropping_chains()?;
-        if self.dropping_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
+        self.default_drop_chains = default_drop_chains()?;
+        if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg =
                 "a version before 0.4.0 has opened published ports in ufw, and its rules last only until a restart";
             let advice = "run `cnm upgrade`; on a Kubernetes node, end each allow-list with `ufw route deny` instead";
             self.findings.warnings.push(Problem::new(msg, advice));
         }
-        self.dropping_chains.retain(DroppingChain::has_ports);
+        self.default_drop_chains.retain(DefaultDropChain::has_ports);
         self.stale_rules = host::find_stale_rules()?;
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
     if containers.is_empty() {
         return;
     }
-    let examined = Host::read().and_then(|mut host| {
+    let examined = HostRouting::read().and_then(|mut host| {
         let mut misrouted = Vec::new();
         for attachment in containers {
             misrouted.extend(host.examine(attachment)?.map(|error| (attachment, error)));
@@ -53,7 +53,7 @@ struct Routed {
     has_default_route: bool,
 }
 
-struct Host {
+struct HostRouting {
     kernel: Linux,
     table: RoutingTable,
     links: HashMap<u32, Link>,
@@ -62,7 +62,7 @@ struct Host {
     lacks_way_out: bool,
 }
 
-impl Host {
+impl HostRouting {
     fn read() -> Result<Self, Error> {
         let mut kernel = Linux::open(None)?;
         let links = kernel.select_links(&|_| true)?.into_iter().map(|link| (link.index, link)).collect();

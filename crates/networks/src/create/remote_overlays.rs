@@ -45,7 +45,7 @@ pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
 }
 
 /// Whether a network is one of [`list`].
-pub fn is_of_other_hosts(network: &NetworkConfig) -> bool {
+pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
     network.is_built_in() && network.main_plugin().kind == Driver::Overlay.plugin()
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
 ///
 /// # Errors
 /// If it belongs to an engine, or cannot be created here.
-pub(crate) fn adopt(runtime: &Runtime, argument: &str) -> Result<(), Error> {
+pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), Error> {
     let Some(network) = find(runtime, argument) else { return Ok(()) };
     let new = describe(&network.name)?;
     let flags = CreateOptions {

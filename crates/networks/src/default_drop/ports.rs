@@ -20,7 +20,7 @@ const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program that drops forwarded packets by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct DroppingChain {
+pub struct DefaultDropChain {
     /// The chain and its table.
     pub chain: String,
     /// Whether it is `FORWARD` of iptables, and ufw is active.
@@ -38,7 +38,7 @@ pub struct DroppingChain {
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.
-pub fn dropping_chains() -> Result<Vec<DroppingChain>, Error> {
+pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let by_family = firewall.default_drop_chains()?;
     if by_family.is_empty() {
@@ -48,8 +48,11 @@ pub fn dropping_chains() -> Result<Vec<DroppingChain>, Error> {
 
     let mut chains = Vec::new();
     for families in by_family.chunk_by(|one, next| one.name == next.name) {
-        let mut chain =
-            DroppingChain { chain: families[0].name.clone(), has_ufw: families[0].has_ufw, ..DroppingChain::default() };
+        let mut chain = DefaultDropChain {
+            chain: families[0].name.clone(),
+            has_ufw: families[0].has_ufw,
+            ..DefaultDropChain::default()
+        };
         for port in &ports {
             let (address, _) = port.target;
             let Some(rules) = families.iter().find(|rules| rules.family == Family::of(address)) else { continue };
@@ -91,7 +94,7 @@ fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
 }
 
 /// The published ports that only ufw's rules open.
-pub(crate) fn left_to_ufw(chains: &[DroppingChain]) -> Vec<Redirection> {
+pub(crate) fn left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
@@ -101,14 +104,14 @@ pub(crate) fn left_to_ufw(chains: &[DroppingChain]) -> Vec<Redirection> {
 /// If the rules or the host's settings cannot be read.
 pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
     let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
-    let mut ports = left_to_ufw(&dropping_chains()?);
+    let mut ports = left_to_ufw(&default_drop_chains()?);
     ports.retain(|port| addresses.contains(&port.target.0));
     Ok(ufw_advice(&ports))
 }
 
 /// Some lines for the administrator about each chain, and about the ports that only ufw's rules open.
-pub fn describe(chains: &[DroppingChain]) -> String {
-    let text: String = chains.iter().map(DroppingChain::describe).collect();
+pub fn describe(chains: &[DefaultDropChain]) -> String {
+    let text: String = chains.iter().map(DefaultDropChain::describe).collect();
     text + &ufw_advice(&left_to_ufw(chains))
 }
 
@@ -142,7 +145,7 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
     text
 }
 
-impl DroppingChain {
+impl DefaultDropChain {
     /// Whether it sees the packets of a published port.
     pub fn has_ports(&self) -> bool {
         !self.open.is_empty() || !self.closed.is_empty()

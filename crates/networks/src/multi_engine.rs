@@ -33,7 +33,7 @@ pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 ///
 /// # Errors
 /// If the networks cannot be read.
-pub fn other_user(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
+pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if definition(network).is_none() {
         return Ok(None);
     }
@@ -56,13 +56,13 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
 ///
 /// # Errors
 /// If another kind of network has the name.
-pub fn take_over<'a>(
+pub fn inherit_options<'a>(
     new: &mut NewNetwork,
     engine: Origin,
     networks: &'a [NetworkConfig],
 ) -> Result<Option<&'a NetworkConfig>, Error> {
     let Some(existing) = networks.iter().find(|other| other.name == new.name) else {
-        definitions::take_over(new);
+        definitions::inherit_options(new);
         return Ok(None);
     };
     let shared = definition(existing).filter(|_| new.driver == Driver::Overlay && is_joinable(existing, engine));

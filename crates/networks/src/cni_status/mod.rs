@@ -2,7 +2,6 @@
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
-pub(crate) mod refused_packets;
 pub(crate) mod unknown_keys;
 
 use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
@@ -11,17 +10,17 @@ use libcni::runtime::{ContainerVariables, Runtime};
 use serde_json::{Value, json};
 use system::process::is_root;
 
+use crate::cni_status::host_addresses::check_host_addresses;
+use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::options::name_option;
 use crate::privileges::require_root;
-use crate::readiness::host_addresses::check_host_addresses;
-use crate::readiness::refused_packets::check_forwarding;
 
 /// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
 /// plugin exists and supports the network's version.
 ///
 /// # Errors
 /// The first problem.
-pub fn status(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
     check_forwarding(network)?;

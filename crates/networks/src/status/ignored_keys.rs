@@ -19,7 +19,7 @@ use super::findings::{Findings, Problem, and_others};
 pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) {
     // Only cnm's drivers connect to the networks of podman and Docker. The runtime of a network that has no file here
     // may have its own directory of plugins.
-    if network.is_of_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
+    if network.is_from_cached_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
         return;
     }
 

@@ -50,14 +50,14 @@ const SCOPES: &[(&str, Scope)] = &[
 ];
 
 /// Whether hosts may have different values of an option of overlays.
-pub(crate) fn is_of_host(option: &str) -> bool {
+pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
     let Some(names) = names_of(Driver::Overlay, option) else { return true };
     SCOPES.iter().any(|(name, scope)| names.contains(name) && (matches!(scope, Host) || *name == "mtu"))
 }
 
 /// The options that apply to the whole network and have no field in its definition, unless they have their default
 /// values. Each has one name and one spelling.
-pub fn shared_options(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let shared = SCOPES.iter().filter_map(|&(name, scope)| {
         let Network(default) = scope else { return None };
         let value = names_of(Driver::Overlay, name)?.iter().find_map(|name| options.get(*name))?;
@@ -97,6 +97,6 @@ mod tests {
             ("underlay", "eth1"),
         ];
         let expected = [("icc", "false"), ("no_default_route", "true"), ("egressRate", "10000000")];
-        assert_eq!(shared_options(&map(&options)), map(&expected));
+        assert_eq!(cluster_options(&map(&options)), map(&expected));
     }
 }
