@@ -8,7 +8,7 @@ use clap_complete::ArgValueCandidates;
 use model::Mac;
 use networks::connect::endpoint_options::parse_mac;
 use networks::connect::publish::Publish;
-use networks::target::Selector;
+use networks::connect::target::Selector;
 
 use super::candidates;
 use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_csv_options, unsupported};

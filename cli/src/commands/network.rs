@@ -11,9 +11,9 @@ use libcni::sandbox::short_name;
 use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
-use networks::readable::Readable;
 use networks::remove::{check_removable, remove_network, remove_without_file};
 use networks::store::{self, podman::is_here};
+use networks::text::readable::Readable;
 use serde_json::{Value, json};
 use system::progress;
 

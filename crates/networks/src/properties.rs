@@ -6,6 +6,9 @@ use serde_json::json;
 
 use crate::new_network::static_addresses;
 
+/// The name of the interface in a sandbox if the user names none.
+pub(crate) const DEFAULT_IFNAME: &str = "eth0";
+
 /// Docker's name of its own IPAM driver.
 pub const DEFAULT_IPAM: &str = "default";
 /// Plugins whose networks connect several hosts. Their scope is "cluster", that of others "local".

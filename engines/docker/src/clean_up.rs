@@ -11,7 +11,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::lock;
 use linux::named_netns;
 use model::LockMode;
-use networks::multi_engine;
+use networks::engines::multi_engine;
 use networks::remove::prune::{PruneOptions, prune};
 use networks::store::docker as saved;
 

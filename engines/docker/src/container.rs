@@ -16,7 +16,7 @@ use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{Sandbox, lock};
 use model::errno::EEXIST;
 use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
-use networks::multi_engine;
+use networks::engines::multi_engine;
 use networks::store::docker::DOCKERS_PORTS;
 use serde_json::{Value, json};
 

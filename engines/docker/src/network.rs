@@ -15,13 +15,14 @@ use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
-use networks::error::Cause;
+use networks::engines::multi_engine;
+use networks::new_network::error::Cause;
 use networks::new_network::{Driver, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::privileges::quote;
 use networks::remove::remove_network;
 use networks::store::docker::{self as saved, DockerNetwork};
-use networks::subnets::{self, find_overlap};
-use networks::{ingress, multi_engine, store};
+use networks::store::subnets::{self, find_overlap};
+use networks::{ingress, store};
 use serde_json::{Value, json};
 use system::wait::try_wait_until;
 

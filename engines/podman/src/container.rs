@@ -10,9 +10,9 @@ use libcni::sandbox::{Sandbox, lock};
 use linux::Linux;
 use model::{LockMode, Owner};
 use networks::connect::attach::Connector;
+use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
-use networks::podman_copies::has_copy;
 use networks::store::podman::configuration;
 use serde_json::{Value, json};
 

@@ -7,10 +7,11 @@ use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
 use networks::create::defaults::{Choices, Defaults};
-use networks::error::NetworkError;
-use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families};
+use networks::engines::multi_engine;
+use networks::new_network::error::NetworkError;
+use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families, mtu};
+use networks::store;
 use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
-use networks::{mtu, multi_engine, store};
 use serde_json::{Value, json};
 
 use crate::rootless::check_driver;

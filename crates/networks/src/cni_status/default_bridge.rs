@@ -3,7 +3,7 @@
 use cni::Error;
 use libcni::configuration::NetworkConfig;
 
-use crate::subnets::{find_overlap, of_host};
+use crate::store::subnets::{find_overlap, of_host};
 
 /// Its name.
 pub(crate) const NAME: &str = "bridge";

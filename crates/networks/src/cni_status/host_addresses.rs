@@ -8,7 +8,7 @@ use cni::{Code, Error};
 use linux::Linux;
 use model::{Kernel, Netns};
 
-use crate::error::NetworkError;
+use crate::new_network::error::NetworkError;
 use crate::new_network::options::name_option;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::is_rootless_podman;

@@ -4,7 +4,7 @@
 use cni::COMMON_KEYS;
 use cni::json::{Node, same_key};
 
-use crate::misspelling::most_similar;
+use crate::text::misspelling::most_similar;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 

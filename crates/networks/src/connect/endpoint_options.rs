@@ -7,9 +7,9 @@ use libcni::runtime::Runtime;
 use model::Mac;
 use serde_json::{Map, Value, json};
 
-use crate::misspelling::most_similar;
 use crate::privileges::quote;
 use crate::properties::has_family;
+use crate::text::misspelling::most_similar;
 
 /// Docker's option with the name of the interface.
 pub const IFNAME: &str = "com.docker.network.endpoint.ifname";

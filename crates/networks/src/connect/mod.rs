@@ -6,6 +6,7 @@ pub(crate) mod gateway_order;
 pub mod host_ports;
 pub mod name_files;
 pub mod publish;
+pub mod target;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -30,11 +31,11 @@ use crate::connect::endpoint_options::DriverOptions;
 use crate::connect::gateway_order::GatewayOrder;
 use crate::connect::host_ports::check_host_ports;
 use crate::connect::publish::Publish;
+use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::INTERFACE_PREFIX;
-use crate::properties::driver;
-use crate::target::{DEFAULT_IFNAME, ResolvedSelector, Selector};
+use crate::properties::{DEFAULT_IFNAME, driver};
 use crate::{held_ports, store};
 
 /// The options of `docker network connect`.

@@ -6,7 +6,6 @@ use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
 use libcni::runtime::{ContainerVariables, Runtime};
 use model::Family;
 use serde_json::{Value, json};
@@ -14,11 +13,11 @@ use serde_json::{Value, json};
 use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
-use crate::error::{Cause, NetworkError};
-use crate::mtu;
+use crate::new_network::error::{Cause, NetworkError};
+use crate::new_network::mtu;
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, LIMITS, name_option};
 use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
-use crate::subnets::{self, UsedSubnet, find_overlap};
+use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
 /// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an
 /// interface name of up to 15, and a file name has at most 255.
@@ -31,19 +30,6 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
     }
     Err(Error::config(format!("the network's name is too long: it has {} characters", name.len()))
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
-}
-
-/// The error if a network has the name of an existing one.
-pub fn name_in_use(network: &NetworkConfig) -> Error {
-    let NetworkConfig { name, file, .. } = network;
-    let details = if network.is_built_in() {
-        "it exists on every host; choose another name".to_owned()
-    } else if network.metadata.origin == Origin::Docker {
-        format!("it belongs to Docker: use it as it is, or remove it with `docker network rm {name}`")
-    } else {
-        format!("choose another name, or remove it with `cnm network rm {name}`; its file is {}", file.display())
-    };
-    Error::config(format!("network {name} exists already")).with_details(details)
 }
 
 /// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists

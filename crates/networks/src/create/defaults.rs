@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::definitions;
 use crate::create::settings::{CreateSettings, FILE};
-use crate::error::{Cause, NetworkError};
+use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
 use crate::new_network::{Driver, complete_default_routes, may_differ_between_hosts};
 use crate::store;

@@ -20,12 +20,12 @@ use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
-use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off, name_in_use};
+use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off};
 use crate::create::defaults::{Choices, Defaults};
-use crate::error::NetworkError;
+use crate::new_network::error::NetworkError;
 use crate::new_network::options::{families, json_or_text, name_option};
-use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
-use crate::{ingress, mtu, store};
+use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes, mtu};
+use crate::{ingress, store};
 
 /// The options of `docker network create` and `podman network create`.
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ fn create_with_options(
     }
     match find_exact_network(&networks, name) {
         Some(network) if flags.ignore => return Ok(network.clone()),
-        Some(network) if network.name == *name => return Err(name_in_use(network).into()),
+        Some(network) if network.name == *name => return Err(store::name_in_use(network).into()),
         _ => {}
     }
     if flags.ignore

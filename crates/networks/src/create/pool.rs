@@ -8,7 +8,7 @@ use model::Family;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::subnets::{UsedSubnet, find_overlap};
+use crate::store::subnets::{UsedSubnet, find_overlap};
 
 /// The default pools. Kubernetes, Docker, podman and nerdctl use other subnets by default.
 const DEFAULT_POOLS: [(IpNet, u8); 3] = [

@@ -9,9 +9,9 @@ use serde_json::Value;
 use system::text;
 
 use crate::create::pool::{Pool, Pools};
-use crate::misspelling::most_similar;
 use crate::new_network::{Driver, parse_driver};
 use crate::store::podman::DRIVERS;
+use crate::text::misspelling::most_similar;
 
 /// The file with the settings.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";

@@ -17,9 +17,9 @@ use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
 use model::{LockMode, network_group};
 
-use crate::podman_copies::has_copy;
+use crate::engines::podman_copies::has_copy;
+use crate::properties::DEFAULT_IFNAME;
 use crate::store;
-use crate::target::DEFAULT_IFNAME;
 
 /// Whether all hosts publish the ports of a network.
 pub fn has_ingress(network: &NetworkConfig) -> bool {

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use super::description::NewNetwork;
 use super::driver::Driver;
 use super::{ipam, options};
-use crate::error::NetworkError;
+use crate::new_network::error::NetworkError;
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
 const VERSION: Version = Version::V1_0_0;

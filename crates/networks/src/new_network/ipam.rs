@@ -12,7 +12,7 @@ use super::description::{NewNetwork, NewSubnet};
 use super::driver::Driver;
 use super::options;
 use super::routes::push;
-use crate::error::NetworkError;
+use crate::new_network::error::NetworkError;
 
 /// The destinations of the default routes of IPv4 and IPv6.
 const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];

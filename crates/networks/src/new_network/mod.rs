@@ -4,7 +4,9 @@ mod cluster_options;
 mod conflist;
 mod description;
 mod driver;
+pub mod error;
 mod ipam;
+pub mod mtu;
 pub(crate) mod options;
 mod routes;
 #[cfg(test)]

@@ -9,8 +9,8 @@ use self::Setting::{
     Bits, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, Of, ReadByCnm, Text, Unsupported,
 };
 use super::driver::Driver;
-use crate::error::NetworkError;
-use crate::misspelling::most_similar;
+use crate::new_network::error::NetworkError;
+use crate::text::misspelling::most_similar;
 
 const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
 const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];

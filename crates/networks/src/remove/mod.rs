@@ -21,9 +21,10 @@ use system::progress;
 
 use crate::cluster::definitions;
 use crate::cni_status::is_invalid_configuration;
+use crate::engines::multi_engine;
 use crate::properties::has_pod_routes;
 use crate::remove::prune::{PruneOptions, Pruner, Report};
-use crate::{ingress, multi_engine, store};
+use crate::{ingress, store};
 
 /// Removes the networks that [`prune::unused_networks`] has found. Continues after a failure.
 ///

@@ -20,9 +20,10 @@ use system::lock::LOCK_FILES;
 
 use crate::cluster::membership;
 use crate::cni_status::default_bridge;
+use crate::engines::multi_engine;
 use crate::remove::prune::{self, PruneOptions};
 use crate::remove::remove_network;
-use crate::{multi_engine, store};
+use crate::store;
 
 /// The directories with state that cnm creates when it needs them, and shares with runtimes and other plugins.
 pub const STATE_DIRECTORIES: [&str; 6] = [

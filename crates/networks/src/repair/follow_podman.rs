@@ -6,7 +6,7 @@
 use cni::Error;
 use libcni::runtime::Runtime;
 
-use crate::podman_copies::{self, is_saved, outdated, overlays};
+use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
 use crate::remove::remove_network;
 
 /// What [`follow`] has done.

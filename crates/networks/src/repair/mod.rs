@@ -23,9 +23,10 @@ use serde_json::json;
 use crate::cluster::definitions;
 use crate::connect::endpoint_options::saved_options;
 use crate::connect::gateway_order::GatewayOrder;
+use crate::engines::podman_copies;
 use crate::privileges::quote;
 use crate::store;
-use crate::{daemon_socket, held_ports, ingress, podman_copies};
+use crate::{daemon_socket, held_ports, ingress};
 
 /// What was found and done for one attachment.
 pub enum Outcome {

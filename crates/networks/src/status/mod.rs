@@ -32,10 +32,11 @@ use crate::cluster::{agent, definitions};
 use crate::create::remote_overlays;
 use crate::daemon_socket::Listener;
 use crate::default_drop::{DefaultDropChain, default_drop_chains};
+use crate::engines::multi_engine;
 use crate::properties::driver;
 use crate::repair::host;
 use crate::store::conflist::is_for_pods;
-use crate::{cni_status, multi_engine, store};
+use crate::{cni_status, store};
 
 /// What is never examined.
 const OUT_OF_REACH: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";

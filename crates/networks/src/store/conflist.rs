@@ -7,7 +7,7 @@ use libcni::configuration::first_file;
 use serde_json::Value;
 use system::file::{self, Access, Durability};
 
-use crate::readable::Readable;
+use crate::text::readable::Readable;
 
 /// Exists on nodes of Kubernetes.
 const KUBELET: &str = "/var/lib/kubelet";

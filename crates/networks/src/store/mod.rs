@@ -5,14 +5,16 @@ pub(crate) mod conflist;
 pub mod docker;
 pub mod podman;
 pub mod results;
+pub mod subnets;
 
 use cni::Error;
 use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::{Directory, NetworkConfig, PREDEFINED, find_network, read_directory};
 use libcni::id::SHORT_ID;
+use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, warn_of_invalid_files};
 
-use crate::misspelling::most_similar;
+use crate::text::misspelling::most_similar;
 
 /// What to do if a network does not exist.
 const LIST_ADVICE: &str = "`cnm network ls` lists all";
@@ -121,6 +123,19 @@ pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
 pub fn used_network_name(runtime: &Runtime, argument: &str, attachments: &[Attachment]) -> Result<String, Error> {
     let name = network_name(runtime, argument);
     if attached_to(attachments, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
+}
+
+/// The error if a network has the name of an existing one.
+pub fn name_in_use(network: &NetworkConfig) -> Error {
+    let NetworkConfig { name, file, .. } = network;
+    let details = if network.is_built_in() {
+        "it exists on every host; choose another name".to_owned()
+    } else if network.metadata.origin == Origin::Docker {
+        format!("it belongs to Docker: use it as it is, or remove it with `docker network rm {name}`")
+    } else {
+        format!("choose another name, or remove it with `cnm network rm {name}`; its file is {}", file.display())
+    };
+    Error::config(format!("network {name} exists already")).with_details(details)
 }
 
 /// Finds a network by its name or a prefix of its id. A short prefix, like `cafe`, may be the name of a deleted network

@@ -11,7 +11,7 @@ use model::interface::first_address;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::mtu;
+use crate::new_network::mtu;
 use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
 
 /// The metric of routes in podman's own bridge networks.

@@ -11,9 +11,6 @@ use libcni::sandbox::{Sandbox, short_name};
 
 use crate::store;
 
-/// The interface that is used if the command line names none.
-pub(crate) const DEFAULT_IFNAME: &str = "eth0";
-
 /// How the user names an attachment.
 #[derive(Debug, Clone, Default)]
 pub struct Selector {

@@ -11,7 +11,7 @@ use libcni::runtime::{Runtime, is_rootless_podman};
 use system::file::{self, Access, Durability};
 
 use crate::cluster::definitions;
-use crate::multi_engine;
+use crate::engines::multi_engine;
 
 /// Has the CNI configuration of each network, in a file with its name.
 const DIRECTORY: &str = "/var/lib/cnm/podman";

@@ -12,7 +12,6 @@ use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::{Value, json};
 
 use crate::cluster::definitions::{self, definition};
-use crate::create::checks::name_in_use;
 use crate::new_network::{Driver, NewNetwork};
 use crate::store;
 
@@ -66,7 +65,7 @@ pub fn inherit_options<'a>(
         return Ok(None);
     };
     let shared = definition(existing).filter(|_| new.driver == Driver::Overlay && is_joinable(existing, engine));
-    let shared = shared.ok_or_else(|| name_in_use(existing))?;
+    let shared = shared.ok_or_else(|| store::name_in_use(existing))?;
     for (name, value) in &existing.metadata.options {
         new.options.entry(name.clone()).or_insert_with(|| value.clone());
     }
