@@ -60,7 +60,7 @@ impl Filter {
     fn matches(&self, network: &NetworkConfig, is_used: bool) -> bool {
         match self {
             // Docker has the driver "null", and our plugin the name "none".
-            Self::Driver(name) => driver(network) == name || network.main_plugin().kind == *name,
+            Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
             Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),

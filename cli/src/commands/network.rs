@@ -214,7 +214,7 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
 
 /// The description of a network for people.
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
-    let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
+    let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::id::{is_prefix_of, short_id};
 use crate::metadata::Metadata;
+use crate::plugin_kind::PluginKind;
 
 /// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces
 /// them.
@@ -54,7 +55,7 @@ pub struct NetworkConfig {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plugin {
     /// `type`: the name of the plugin's executable.
-    pub kind: String,
+    pub name: String,
     /// The plugin's part of the file.
     pub conf: Json,
     /// The capabilities that are `true`.
@@ -109,7 +110,17 @@ impl NetworkConfig {
     /// The position of the [main plugin](Self::main_plugin) in the list.
     #[must_use]
     pub fn main_plugin_index(&self) -> usize {
-        self.plugins.iter().position(|plugin| plugin.kind != "loopback").unwrap_or(0)
+        self.plugins.iter().position(|plugin| plugin.kind() != PluginKind::Loopback).unwrap_or(0)
+    }
+
+    /// Returns the network's first plugin of a kind.
+    pub fn plugin(&self, kind: PluginKind) -> Option<&Plugin> {
+        self.plugins.iter().find(|plugin| plugin.kind() == kind)
+    }
+
+    /// Whether the network has a plugin of this kind.
+    pub fn has_plugin(&self, kind: PluginKind) -> bool {
+        self.plugin(kind).is_some()
     }
 
     /// Reads the configuration of a single plugin (`.conf` or `.json`).
@@ -219,7 +230,7 @@ impl NetworkConfig {
 
 impl Plugin {
     fn parse(conf: &Node<'_>) -> Result<Self, Error> {
-        let kind = conf.required_text("type")?.to_owned();
+        let name = conf.required_text("type")?.to_owned();
         // libcni refuses files in which these keys have values of the wrong type.
         if let Some(ipam) = conf.object("ipam")? {
             ipam.text("type")?;
@@ -233,7 +244,12 @@ impl Plugin {
                 }
             }
         }
-        Ok(Self { kind, conf: conf.value().clone(), capabilities })
+        Ok(Self { name, conf: conf.value().clone(), capabilities })
+    }
+
+    /// Returns which of the known plugins this is.
+    pub fn kind(&self) -> PluginKind {
+        PluginKind::from_name(&self.name)
     }
 
     /// The configuration of the IPAM plugin.
@@ -382,6 +398,13 @@ fn version(conf: &Node<'_>) -> Result<String, Error> {
     }
     let highest = all.into_iter().chain([single]).filter_map(Version::from_text).max();
     Ok(highest.map_or_else(|| single.to_owned(), |version| version.as_str().to_owned()))
+}
+
+/// Returns the kinds of the plugins in a saved configuration, even if the rest of the configuration is invalid.
+pub(crate) fn saved_plugin_kinds(bytes: &[u8]) -> Vec<PluginKind> {
+    let config: Value = serde_json::from_slice(bytes).unwrap_or_default();
+    let plugins = config["plugins"].as_array().map_or(std::slice::from_ref(&config), Vec::as_slice);
+    plugins.iter().filter_map(|plugin| plugin["type"].as_str()).map(PluginKind::from_name).collect()
 }
 
 #[cfg(test)]

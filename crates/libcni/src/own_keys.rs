@@ -88,7 +88,7 @@ pub fn of_plugin(kind: &str, conf: &Node<'_>) -> Vec<OwnKey> {
 pub fn of_network(network: &NetworkConfig) -> Vec<OwnKey> {
     let mut keys = Vec::new();
     for plugin in &network.plugins {
-        keys.extend(of_plugin(&plugin.kind, &Node::root(&plugin.conf)));
+        keys.extend(of_plugin(&plugin.name, &Node::root(&plugin.conf)));
     }
     for ipam in network.plugins.iter().filter_map(Plugin::ipam) {
         if let Ok(Some(kind)) = ipam.text("type") {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::cache::{Attachment, Object};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::metadata::Origin;
+use crate::plugin_kind::PluginKind;
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::sandbox::short_name;
 
@@ -83,7 +84,7 @@ impl<'a> PluginChain<'a> {
     /// Like [`PluginChain::request`], with the keys that ask for the behaviour of Docker and podman.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
-        if plugin.kind == "portmap" {
+        if plugin.kind() == PluginKind::Portmap {
             request[STRICT_PORTS] = true.into();
         }
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
@@ -164,7 +165,7 @@ impl<'a> PluginChain<'a> {
             parse_result(&result, self.version)?;
             Ok(result)
         };
-        parse().map_err(|error: Error| error.context(format!("{} (ADD): unusable result", plugin.kind)))
+        parse().map_err(|error: Error| error.context(format!("{} (ADD): unusable result", plugin.name)))
     }
 }
 

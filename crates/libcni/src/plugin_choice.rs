@@ -16,6 +16,7 @@ use crate::cache::Attachment;
 use crate::configuration::NetworkConfig;
 use crate::endpoint::{LinkState, Locator};
 use crate::own_keys::{self, OwnKey};
+use crate::plugin_kind::PluginKind;
 use crate::runtime::Runtime;
 
 /// A plugin that no other project has.
@@ -61,7 +62,7 @@ impl Runtime {
     /// The `CNI_PATH` of [`Runtime::for_network`]. `None` if no other order is needed, or none would help.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
         let mut kinds: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
-        if network.main_plugin().kind == UNIQUE_PLUGIN {
+        if network.main_plugin().kind() == PluginKind::Overlay {
             kinds.insert(UNIQUE_PLUGIN);
         }
         if kinds.is_empty() {

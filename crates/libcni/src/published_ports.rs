@@ -11,13 +11,11 @@ use model::ACCEPT_PUBLISHED_PORTS;
 
 use crate::cache::Cache;
 use crate::configuration::{Directory, NetworkConfig, Plugin, read_directory};
-
-/// The plugin that has the key.
-pub const FIREWALL: &str = "firewall";
+use crate::plugin_kind::PluginKind;
 
 /// The value of the key in a network. `None` if it is not set.
 pub fn setting_of(network: &NetworkConfig) -> Option<Json> {
-    let firewall = network.plugins.iter().find(|plugin| plugin.kind == FIREWALL)?;
+    let firewall = network.plugin(PluginKind::Firewall)?;
     Some(Node::root(&firewall.conf).get(ACCEPT_PUBLISHED_PORTS).ok()??.value().clone())
 }
 
@@ -42,7 +40,7 @@ impl CurrentNetworks {
     /// Gives a saved configuration the value in the network's file. Without a file in `directory`, as with nerdctl and
     /// Nomad, it is the value of the network's newest container.
     pub(crate) fn update(&mut self, network: &mut NetworkConfig, directory: &Path, cache: &Cache) -> Certainty {
-        let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind == FIREWALL) else {
+        let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Firewall) else {
             return Certainty::Current;
         };
         let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());

@@ -10,9 +10,10 @@ use system::lock::lock_endpoint;
 
 use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::endpoint::{DRIVERS_WITH_LINK, LinkState, Locator, NetnsState, is_path_of_process};
+use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
-use crate::published_ports::{Certainty, FIREWALL};
+use crate::plugin_kind::PluginKind;
+use crate::published_ports::Certainty;
 use crate::runtime::Runtime;
 
 /// What is done with an attachment.
@@ -78,9 +79,9 @@ pub fn repair(
 
     let certainty = runtime.update_published_ports(&mut network);
     // Ports return only after the plugin `firewall` has said whether they are open.
-    let position = |kind: &str| network.plugins.iter().position(|plugin| plugin.kind == kind);
-    if let Some(portmap) = position("portmap")
-        && let Some(firewall) = position(FIREWALL)
+    let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
+    if let Some(portmap) = position(PluginKind::Portmap)
+        && let Some(firewall) = position(PluginKind::Firewall)
         && portmap < firewall
     {
         network.plugins.swap(portmap, firewall);
@@ -94,7 +95,7 @@ pub fn repair(
     let mut lock = None;
     for plugin in &network.plugins {
         let mut request = chain.request(plugin, result.as_ref());
-        let is_own = runtime.is_own_plugin(&plugin.kind);
+        let is_own = runtime.is_own_plugin(&plugin.name);
         // The driver of another project would call any IPAM plugin.
         let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
@@ -110,7 +111,7 @@ pub fn repair(
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
         // A broken or missing file must not open the ports that it has closed since the container was started.
-        let is_uncertain = plugin.kind == FIREWALL && certainty == Certainty::MayBeOutdated;
+        let is_uncertain = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
         if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
             continue;
         }
@@ -145,8 +146,8 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
 
 /// Whether another project's plugin has the place of cnm's driver. A plugin like flannel does not: it calls a driver.
 fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
-    let kind = network.main_plugin().kind.as_str();
-    DRIVERS_WITH_LINK.contains(&kind) && runtime.find_foreign_plugin(kind).is_some()
+    let driver = network.main_plugin();
+    driver.kind().always_creates_link() && runtime.find_foreign_plugin(&driver.name).is_some()
 }
 
 /// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.
@@ -170,7 +171,7 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     if version >= Version::V0_4_0 {
         return Ok(None);
     }
-    if version < Version::V0_3_0 || !network.plugins.iter().all(|plugin| runtime.is_own_plugin(&plugin.kind)) {
+    if version < Version::V0_3_0 || !network.plugins.iter().all(|plugin| runtime.is_own_plugin(&plugin.name)) {
         return Ok(Some(format!("CHECK needs cniVersion 0.4.0, the network has {version}")));
     }
 
@@ -189,7 +190,7 @@ fn repair_plugin(
         (Ok(_), None) => Ok(None),
         (Ok(_), Some(difference)) => chain.send(Command::Check.as_str(), plugin, request).map(|_| Some(difference)),
         (Err(error), difference) if error.msg.contains(&format!("unknown CNI_COMMAND: {REPAIR}")) => {
-            let details = format!("the plugin {} cannot repair", plugin.kind);
+            let details = format!("the plugin {} cannot repair", plugin.name);
             difference.map_or(Ok(None), |difference| Err(difference.with_details(details)))
         }
         (Err(error), _) => Err(error),

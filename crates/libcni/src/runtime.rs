@@ -83,7 +83,7 @@ impl Runtime {
     /// # Errors
     /// If no directory of `CNI_PATH` has it.
     pub fn find(&self, plugin: &Plugin) -> Result<PathBuf, Error> {
-        delegate::find(&self.path, &plugin.kind).map_err(|error| match own_plugins() {
+        delegate::find(&self.path, &plugin.name).map_err(|error| match own_plugins() {
             Ok(program) if program.exists() => {
                 error.with_details("run `cnm install`, which installs the plugins of cnm")
             }
@@ -112,14 +112,14 @@ impl Runtime {
         // ADD and DEL always have their own process, like those of other runtimes.
         let is_batched = self.batch.is_some()
             && ![Command::Add, Command::Del].map(Command::as_str).contains(&command)
-            && self.is_own_plugin(&plugin.kind);
+            && self.is_own_plugin(&plugin.name);
 
         let output = self.find(plugin).and_then(|program| {
             let batch = self.batch().filter(|_| is_batched);
             let output = batch.and_then(|mut batch| batch.call(&program, &variables, request));
             output.unwrap_or_else(|| delegate::execute(&program, &variables, request.to_string().as_bytes()))
         });
-        output.map_err(|error| error.context(format!("{} ({command})", plugin.kind)))
+        output.map_err(|error| error.context(format!("{} ({command})", plugin.name)))
     }
 
     /// The environment of a plugin.

@@ -2,6 +2,7 @@
 
 use cni::json::Node;
 use libcni::configuration::NetworkConfig;
+use libcni::plugin_kind::PluginKind;
 use serde_json::json;
 
 use crate::new_network::static_addresses;
@@ -27,21 +28,21 @@ const CLUSTER_DRIVERS: [&str; 10] = [
 
 /// Docker's name of the network's driver. For plugins that Docker does not have, the name of the first plugin.
 pub fn driver(network: &NetworkConfig) -> &str {
-    match network.main_plugin().kind.as_str() {
-        "vxlan-overlay" => "overlay",
-        "none" => "null",
-        other => other,
+    match network.main_plugin().kind() {
+        PluginKind::Overlay => "overlay",
+        PluginKind::Null => "null",
+        _ => &network.main_plugin().name,
     }
 }
 
 /// Whether it is the routed pod network of a Kubernetes node.
 pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
-    network.name == pod_routes::NETWORK && network.main_plugin().kind == "ptp"
+    network.name == pod_routes::NETWORK && network.main_plugin().kind() == PluginKind::Ptp
 }
 
 /// `cluster` if the network connects several hosts, otherwise `local`.
 pub fn scope(network: &NetworkConfig) -> &'static str {
-    if CLUSTER_DRIVERS.contains(&network.main_plugin().kind.as_str()) { "cluster" } else { "local" }
+    if CLUSTER_DRIVERS.contains(&network.main_plugin().name.as_str()) { "cluster" } else { "local" }
 }
 
 /// Whether the network is not connected to others.

@@ -81,7 +81,7 @@ fn a_network_leaves_routes_and_ports_to_docker() {
     }))
     .unwrap();
     let cni = network.to_cni(Path::new("/nonexistent")).unwrap();
-    let kinds: Vec<&str> = cni.plugins.iter().map(|plugin| plugin.kind.as_str()).collect();
+    let kinds: Vec<&str> = cni.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     assert_eq!(kinds, ["vxlan-overlay", "firewall", "tuning", "dnsname"]);
     let ipam = json!(cni.main_plugin().conf)["ipam"].clone();
     assert_eq!(ipam["routes"], json!([{"dst": "0.0.0.0/0", "priority": 4096}]));

@@ -27,7 +27,7 @@ fn the_file_of_debians_podman_is_read() {
 fn keys_match_in_any_letter_case() {
     let network =
         parse_list(r#"{"NAME":"n","Plugins":[{"Type":"a","Capabilities":{"mac":true,"ips":false}}]}"#).unwrap();
-    assert_eq!((network.name.as_str(), network.plugins[0].kind.as_str()), ("n", "a"));
+    assert_eq!((network.name.as_str(), network.plugins[0].name.as_str()), ("n", "a"));
     assert_eq!(network.plugins[0].capabilities, ["mac"]);
 }
 
@@ -99,7 +99,7 @@ fn a_directory_is_read_in_the_order_of_libcni() {
     fs::create_dir(directory.path().join("directory.conflist")).unwrap();
     let found = read_directory(directory.path()).unwrap();
     let networks: Vec<(&str, &str)> =
-        found.networks.iter().map(|network| (network.name.as_str(), network.plugins[0].kind.as_str())).collect();
+        found.networks.iter().map(|network| (network.name.as_str(), network.plugins[0].name.as_str())).collect();
     let built_in = [("bridge", "bridge"), ("host", "host"), ("none", "none")];
     assert_eq!(networks, [&[("one", "b"), ("two", "a"), ("single", "c")], &built_in[..]].concat());
     assert_eq!(first_file(directory.path()).unwrap().unwrap().file_name().unwrap(), "00-single.conf");
@@ -107,7 +107,7 @@ fn a_directory_is_read_in_the_order_of_libcni() {
         found.invalid_files.iter().map(|(file, _)| file.file_name().unwrap().to_str().unwrap()).collect();
     assert_eq!(invalid, ["05-again.conf", "99-broken.json"]);
     let saved = NetworkConfig::from_saved(&found.networks[2].bytes, Path::new("/nonexistent")).unwrap();
-    assert_eq!((saved.version.as_str(), saved.plugins[0].kind.as_str()), ("0.3.1", "c"));
+    assert_eq!((saved.version.as_str(), saved.plugins[0].name.as_str()), ("0.3.1", "c"));
     let missing = read_directory(Path::new("/nonexistent")).unwrap();
     assert!(missing.networks.len() == 3 && missing.networks.iter().all(NetworkConfig::is_built_in));
 }
@@ -117,7 +117,7 @@ fn a_file_replaces_the_built_in_network_of_the_same_name() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("a.conflist"), r#"{"name":"none","plugins":[{"type":"mine"}]}"#).unwrap();
     let found = read_directory(directory.path()).unwrap();
-    assert_eq!(find_network(&found.networks, "none").unwrap().plugins[0].kind, "mine");
+    assert_eq!(find_network(&found.networks, "none").unwrap().plugins[0].name, "mine");
     assert_eq!(find_network(&found.networks, "4740ae6347b0").unwrap().name, "host", "the short id");
     assert_eq!(find_network(&found.networks, "4740").unwrap().name, "host", "the beginning of an id");
     for argument in ["", "x", "4", "474"] {
@@ -136,7 +136,7 @@ fn plugins_in_the_directory_of_the_network_are_appended() {
     let file = directory.path().join("x.conflist");
     let kinds = |text: &str| {
         NetworkConfig::from_list(text.as_bytes(), &file)
-            .map(|network| network.plugins.iter().map(|plugin| plugin.kind.clone()).collect::<Vec<_>>())
+            .map(|network| network.plugins.iter().map(|plugin| plugin.name.clone()).collect::<Vec<_>>())
     };
     assert_eq!(kinds(r#"{"name":"net1"}"#).unwrap(), ["a", "b"]);
     assert_eq!(kinds(r#"{"name":"net1","plugins":[{"type":"z"}]}"#).unwrap(), ["z", "a", "b"]);

@@ -20,7 +20,6 @@ use system::file::file_names;
 
 use crate::cache::{Attachment, START_TIMEOUT, STARTING_UNTIL, unix_time};
 use namespace::Namespace;
-pub(crate) use traces::DRIVERS_WITH_LINK;
 use traces::Traces;
 
 /// Whether the network namespace of an attachment exists.

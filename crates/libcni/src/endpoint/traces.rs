@@ -2,26 +2,20 @@
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
-use serde_json::Value;
 
 use super::namespace::Namespace;
 use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
 use crate::cache::Attachment;
-
-/// The drivers that always create a link, whether they are those of cnm or the reference plugins.
-pub(crate) const DRIVERS_WITH_LINK: [&str; 9] =
-    ["bridge", "dummy", "host-device", "ipvlan", "macvlan", "ptp", "tap", "vlan", "vxlan-overlay"];
-/// The drivers that never do.
-const DRIVERS_WITHOUT_LINK: [&str; 3] = ["host", "loopback", "none"];
+use crate::configuration::saved_plugin_kinds;
 
 /// What the saved attachment says about its link.
 pub(super) struct Traces<'a> {
     attachment: &'a Attachment,
     /// The MAC address in the sandbox.
     mac: Option<Mac>,
-    /// The network has one of [`DRIVERS_WITH_LINK`].
+    /// The network has a driver that always creates a link.
     needs_link: bool,
-    /// The network has only [`DRIVERS_WITHOUT_LINK`].
+    /// The network has only drivers that create no link.
     pub(super) needs_no_link: bool,
     /// The result lists a veth that cnm or the reference plugins have created on the host.
     pub(super) had_veth: bool,
@@ -29,17 +23,15 @@ pub(super) struct Traces<'a> {
 
 impl<'a> Traces<'a> {
     pub(super) fn of(attachment: &'a Attachment) -> Self {
-        let config: Value = serde_json::from_slice(&attachment.config).unwrap_or_default();
-        let plugins = config["plugins"].as_array().map_or(std::slice::from_ref(&config), Vec::as_slice);
-        let kinds: Vec<&str> = plugins.iter().filter_map(|plugin| plugin["type"].as_str()).collect();
-        let needs_link = kinds.iter().any(|kind| DRIVERS_WITH_LINK.contains(kind));
+        let kinds = saved_plugin_kinds(&attachment.config);
+        let needs_link = kinds.iter().any(|kind| kind.always_creates_link());
         let inner = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
         let mac = inner.and_then(|(_, mac, _)| mac).filter(|mac| mac.is_assignable());
         Self {
             attachment,
             mac,
             needs_link,
-            needs_no_link: !needs_link && kinds.first().is_some_and(|kind| DRIVERS_WITHOUT_LINK.contains(kind)),
+            needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
             had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
         }
     }

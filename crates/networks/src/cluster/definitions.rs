@@ -10,6 +10,7 @@ use cni::json::Node;
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
+use libcni::plugin_kind::PluginKind;
 use model::default_host_prefix;
 use serde::Deserialize;
 use serde_json::Value;
@@ -203,7 +204,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
     let conflist: Value = serde_json::from_slice(&network.bytes).ok()?;
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
-        disable_dns: network.plugins.iter().all(|plugin| plugin.kind != "dnsname"),
+        disable_dns: !network.has_plugin(PluginKind::Dnsname),
         dns: serde_json::from_value(conflist["plugins"][network.main_plugin_index()]["dns"]["nameservers"].clone())
             .unwrap_or_default(),
         options: network.metadata.options.clone(),
@@ -218,7 +219,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let plugin = network.main_plugin();
-    if plugin.kind != Driver::Overlay.plugin() {
+    if plugin.kind() != PluginKind::Overlay {
         return None;
     }
     let conf = Node::root(&plugin.conf);

@@ -64,14 +64,14 @@ pub(crate) fn request_of_1_1_0(
     plugin: &Plugin,
 ) -> Result<Option<Value>, Error> {
     let mut request = plugin.request(network);
-    if runtime.is_own_plugin(&plugin.kind) {
+    if runtime.is_own_plugin(&plugin.name) {
         request[OWN_IPAM_ONLY] = true.into();
     }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
         let ipam = plugin.ipam().and_then(|ipam| Some(ipam.text("type").ok()??.to_owned()));
-        for kind in [Some(plugin.kind.clone()), ipam].into_iter().flatten() {
-            let plugin = Plugin { kind, ..plugin.clone() };
+        for name in [Some(plugin.name.clone()), ipam].into_iter().flatten() {
+            let plugin = Plugin { name, ..plugin.clone() };
             if !supported_versions(runtime, network, &plugin, version)?.contains(&Version::V1_1_0) {
                 return Ok(None);
             }
@@ -107,7 +107,7 @@ fn supported_versions(
         return Ok(supported);
     }
 
-    let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.kind);
+    let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.name);
     let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
     Err(Error::new(Code::IncompatibleVersion, msg)
         .with_details(format!("change it to one of these: {}", names.join(", "))))

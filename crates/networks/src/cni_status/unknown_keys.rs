@@ -11,9 +11,9 @@ use libcni::runtime::Runtime;
 /// Prints a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for plugin in &network.plugins {
-        let keys = runtime.keys_of(&plugin.kind);
+        let keys = runtime.keys_of(&plugin.name);
         if let Some(keys) = &keys {
-            warn_of_plugin(&plugin.kind, &Node::root(&plugin.conf), keys);
+            warn_of_plugin(&plugin.name, &Node::root(&plugin.conf), keys);
         }
         if let Some(ipam) = plugin.ipam()
             && let Ok(Some(kind)) = ipam.text("type")

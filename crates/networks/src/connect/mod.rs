@@ -18,6 +18,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::container::{self, POD_NAME};
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::plugin_chain::{PluginChain, detach, network_of};
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use libcni::sandbox::lock;
 use model::{LockMode, Mac};
@@ -120,7 +121,7 @@ fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], pref
 
 /// The address at which the network publishes ports for which the user names none.
 fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
-    let portmap = network.plugins.iter().find(|plugin| plugin.kind == "portmap")?;
+    let portmap = network.plugin(PluginKind::Portmap)?;
     Node::root(&portmap.conf).ip("defaultHostIP").ok().flatten()
 }
 
@@ -215,7 +216,7 @@ fn add_settings(
         None => {}
     }
 
-    if accepts("aliases") || network.plugins.iter().any(|plugin| plugin.kind == "dnsname") {
+    if accepts("aliases") || network.has_plugin(PluginKind::Dnsname) {
         name.into_iter().for_each(|name| add_argument(POD_NAME, name));
     }
     if accepts("aliases") {

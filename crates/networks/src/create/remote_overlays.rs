@@ -3,6 +3,7 @@
 use agent_protocol::{Creator, OverlayDefinition};
 use cni::Error;
 use libcni::configuration::{NetworkConfig, find_network};
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 
 use crate::cluster::definitions;
@@ -33,7 +34,7 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
 /// The `local` networks that are no overlays, but have the name of one of other hosts.
 pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
     let shared = definitions::list();
-    let others = local.iter().filter(|network| network.main_plugin().kind != Driver::Overlay.plugin());
+    let others = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
     others.filter(move |network| shared.iter().any(|overlay| overlay.name == network.name))
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
 
 /// Whether a network is one of [`list`].
 pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
-    network.is_built_in() && network.main_plugin().kind == Driver::Overlay.plugin()
+    network.is_built_in() && network.main_plugin().kind() == PluginKind::Overlay
 }
 
 /// The description of an overlay of other hosts, for `cnm network create`.

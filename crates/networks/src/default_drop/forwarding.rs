@@ -4,6 +4,7 @@ use cni::json::Node;
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
+use libcni::plugin_kind::PluginKind;
 use model::Family;
 use netfilter::{HostFirewall, UntouchedChain};
 use system::process::is_root;
@@ -53,7 +54,7 @@ pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, 
 
     // Without the plugin and a gateway mode, cnm creates no accept rules, like the reference plugins. An administrator
     // may rely on that.
-    if network.plugins.iter().any(|plugin| plugin.kind == "firewall") {
+    if network.has_plugin(PluginKind::Firewall) {
         return Ok(warnings);
     }
     for subnet in unprotected_subnets(network) {
@@ -91,7 +92,7 @@ fn untouched(
         "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds none \
          there, because the table {reason}"
     );
-    let (from, to) = if network.main_plugin().kind == "ptp" {
+    let (from, to) = if network.main_plugin().kind() == PluginKind::Ptp {
         let ip = if subnet.addr().is_ipv6() { "ip6" } else { "ip" };
         (format!("iifname \"{device}*\" {ip} saddr {subnet}"), format!("{ip} daddr {subnet}"))
     } else {
@@ -106,8 +107,7 @@ fn untouched(
     let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
     let commands = commands.join("; ");
     let mut advice = format!("to let the containers bypass it until it is reloaded: nft '{commands}'");
-    let has_accept_rules =
-        network.plugins.iter().any(|plugin| plugin.kind == "firewall") || unprotected_subnets(network).is_empty();
+    let has_accept_rules = network.has_plugin(PluginKind::Firewall) || unprotected_subnets(network).is_empty();
     if is_forbidden {
         advice = format!("remove the table from forbiddenTables in {FILE}; or {advice}");
     } else if has_accept_rules {
@@ -122,7 +122,7 @@ pub(crate) fn forwarding_device(plugin: &Plugin) -> Option<String> {
     let is_on = |key| conf.flag(key).unwrap_or_default();
     let text = |key| conf.text(key).ok().flatten().map(str::to_owned);
     let is_forwarded = (is_on("isGateway") || is_on("isDefaultGateway")) && !is_on("internal");
-    match &*plugin.kind {
+    match &*plugin.name {
         "ptp" => Some("veth".into()),
         "bridge" if is_forwarded => Some(text("bridge").unwrap_or_else(|| "cni0".into())),
         "vxlan-overlay" if is_forwarded => Some(

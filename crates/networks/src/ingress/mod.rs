@@ -12,6 +12,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{attach, detach, join_errors};
+use libcni::plugin_kind::PluginKind;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
@@ -33,7 +34,7 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
 
 fn has_overlay_flag(network: &NetworkConfig, key: &str) -> bool {
     let plugin = network.main_plugin();
-    plugin.kind == "vxlan-overlay" && Node::root(&plugin.conf).flag(key).unwrap_or_default()
+    plugin.kind() == PluginKind::Overlay && Node::root(&plugin.conf).flag(key).unwrap_or_default()
 }
 
 /// Calls [`join`] for the selected networks that [exist without containers](exists_without_containers).

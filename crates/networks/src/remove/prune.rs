@@ -260,7 +260,7 @@ impl<'a> Pruner<'a> {
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
-            let kind = &plugin.kind;
+            let kind = &plugin.name;
             // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins
             // of cnm, but not those of others.
             if network.disable_gc && !runtime.is_own_plugin(kind) {

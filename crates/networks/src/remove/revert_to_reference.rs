@@ -18,6 +18,7 @@ use libcni::endpoint::{LinkState, Locator, recorded_veths};
 use libcni::metadata::Origin;
 use libcni::own_keys::{self, OwnKey};
 use libcni::plugin_chain::{PluginChain, network_of};
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use netfilter::HostFirewall;
@@ -124,9 +125,9 @@ enum Successor {
 }
 
 impl Successors<'_> {
-    fn find(&mut self, kind: &str) -> Successor {
+    fn find(&mut self, name: &str) -> Successor {
         let Self { runtime, leaving, known, .. } = self;
-        known.entry(kind.to_owned()).or_insert_with(|| find_successor(&runtime.path, *leaving, kind)).clone()
+        known.entry(name.to_owned()).or_insert_with(|| find_successor(&runtime.path, *leaving, name)).clone()
     }
 
     /// Whether the network has a driver for podman or Docker, which is removed with the package.
@@ -144,12 +145,12 @@ impl Successors<'_> {
         for plugin in &network.plugins {
             let (conf, ipam) = (Node::root(&plugin.conf), plugin.ipam());
             let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.text("type").ok()??, ipam)));
-            for (kind, conf) in [(plugin.kind.as_str(), &conf)].into_iter().chain(ipam) {
-                match self.find(kind) {
-                    Successor::Removed => reasons.extend(self.find_needs(kind, conf)),
+            for (name, conf) in [(plugin.name.as_str(), &conf)].into_iter().chain(ipam) {
+                match self.find(name) {
+                    Successor::Removed => reasons.extend(self.find_needs(name, conf)),
                     Successor::Foreign(program) => {
-                        reasons.extend(describe_own_keys(kind, conf));
-                        outdated.extend((!self.supports(&program, &network.version)).then(|| kind.to_owned()));
+                        reasons.extend(describe_own_keys(name, conf));
+                        outdated.extend((!self.supports(&program, &network.version)).then(|| name.to_owned()));
                     }
                     Successor::Own | Successor::Unknown => {}
                 }
@@ -174,24 +175,26 @@ impl Successors<'_> {
         let version = version.unwrap_or(&network.version);
         let (mut reasons, mut outdated) = (Vec::new(), Vec::new());
         for plugin in &network.plugins {
-            reasons.extend(self.find_needs(&plugin.kind, &Node::root(&plugin.conf)));
+            reasons.extend(self.find_needs(&plugin.name, &Node::root(&plugin.conf)));
             if let Some(ipam) = plugin.ipam()
-                && let Ok(Some(kind)) = ipam.text("type")
+                && let Ok(Some(name)) = ipam.text("type")
             {
-                reasons.extend(self.find_needs(kind, &ipam));
+                reasons.extend(self.find_needs(name, &ipam));
             }
 
-            let Successor::Foreign(program) = self.find(&plugin.kind) else { continue };
+            let Successor::Foreign(program) = self.find(&plugin.name) else { continue };
             if !self.supports(&program, version) {
-                outdated.push(plugin.kind.as_str());
+                outdated.push(plugin.name.as_str());
             }
-            let converted = match plugin.kind.as_str() {
-                "bridge" | "ptp" => convert_masquerading(firewall, plugin, attachment)
+            let converted = match plugin.kind() {
+                PluginKind::Bridge | PluginKind::Ptp => convert_masquerading(firewall, plugin, attachment)
                     .map_err(|error| format!("its masquerading was not handed over: {error}")),
-                "portmap" if has_ports => convert_ports(self.runtime, firewall, network, plugin, &program, attachment)
-                    .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}")),
+                PluginKind::Portmap if has_ports => {
+                    convert_ports(self.runtime, firewall, network, plugin, &program, attachment)
+                        .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
+                }
                 // Its CHECK fails without its own rules, and Nomad then ends the container.
-                "firewall" => add_by_successor(self.runtime, network, plugin, &program, attachment)
+                PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &program, attachment)
                     .map_err(|error| format!("its firewall rules were not handed over: {error}")),
                 _ => Ok(()),
             };
@@ -218,33 +221,35 @@ impl Successors<'_> {
     }
 
     /// What the successor of a plugin cannot do for a container with this configuration.
-    fn find_needs(&mut self, kind: &str, conf: &Node<'_>) -> Option<String> {
-        match self.find(kind) {
-            Successor::Own => Some(format!("it uses the plugin {kind} of cnm, which has replaced no other")),
+    fn find_needs(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
+        match self.find(name) {
+            Successor::Own => Some(format!("it uses the plugin {name} of cnm, which has replaced no other")),
             Successor::Removed => {
-                Some(format!("its plugin {kind} is removed, and no other one is installed in its place"))
+                Some(format!("its plugin {name} is removed, and no other one is installed in its place"))
             }
             Successor::Unknown => None,
-            Successor::Foreign(_) if kind == "dhcp" => {
+            Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => {
                 Some("the DHCP daemon of cnm renews its lease, and blocks the socket of the next daemon".into())
             }
-            Successor::Foreign(_) if kind == "dnsname" => Some("its names are known only to cnm-resolver".into()),
-            Successor::Foreign(_) => describe_own_keys(kind, conf),
+            Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dnsname => {
+                Some("its names are known only to cnm-resolver".into())
+            }
+            Successor::Foreign(_) => describe_own_keys(name, conf),
         }
     }
 }
 
 /// Searches the directories of `path` for a plugin, as they are after the package in `leaving` is removed.
-fn find_successor(path: &str, leaving: Option<&Path>, kind: &str) -> Successor {
+fn find_successor(path: &str, leaving: Option<&Path>, name: &str) -> Successor {
     // A runtime that has called the package's plugin may know no other directory.
-    let is_packaged = leaving.is_some_and(|leaving| leaving.join(kind).exists());
+    let is_packaged = leaving.is_some_and(|leaving| leaving.join(name).exists());
     for directory in path.split(':').map(Path::new) {
-        let program = directory.join(kind);
+        let program = directory.join(name);
         match is_own_binary(&program) {
             Ok(false) if is_packaged && Some(directory) != leaving => {}
             Ok(false) => return Successor::Foreign(program),
             Ok(true) if Some(directory) == leaving => {
-                let diverted = directory.join(format!("{kind}.distrib"));
+                let diverted = directory.join(format!("{name}.distrib"));
                 if fs::exists(&diverted).unwrap_or_default() {
                     return Successor::Foreign(diverted);
                 }
@@ -258,9 +263,9 @@ fn find_successor(path: &str, leaving: Option<&Path>, kind: &str) -> Successor {
 }
 
 /// Names the keys of a plugin's configuration that the reference plugin ignores, if it has some.
-fn describe_own_keys(kind: &str, conf: &Node<'_>) -> Option<String> {
-    let keys = own_keys::of_plugin(kind, conf);
-    (!keys.is_empty()).then(|| format!("the reference plugin {kind} ignores {}", own_keys::join_names(&keys)))
+fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
+    let keys = own_keys::of_plugin(name, conf);
+    (!keys.is_empty()).then(|| format!("the reference plugin {name} ignores {}", own_keys::join_names(&keys)))
 }
 
 /// Adds the masquerading rules of the reference plugins, whose DEL fails without them.
@@ -268,7 +273,7 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
     let (conf, owner) = (Node::root(&driver.conf), attachment.owner());
     let is_of_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
     // The additional rules would override these keys.
-    let overrides = own_keys::of_plugin(&driver.kind, &conf).iter().map(|key| key.name).any(|key| {
+    let overrides = own_keys::of_plugin(&driver.name, &conf).iter().map(|key| key.name).any(|key| {
         key.starts_with("outboundAddress")
             || (key.starts_with("gatewayMode")
                 && !conf.text(key).is_ok_and(|mode| mode.is_none_or(|mode| mode.starts_with("nat"))))
@@ -290,7 +295,7 @@ fn convert_ports(
     program: &Path,
     attachment: &Attachment,
 ) -> Result<(), Error> {
-    if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.kind, &Node::root(&portmap.conf)).first() {
+    if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
         return Err(Error::config(format!("without {name}, they would be published at other addresses")));
     }
 

@@ -5,6 +5,7 @@ use cni::json::Node;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::recorded_veths;
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Link, LinkName, Netns};
@@ -28,13 +29,13 @@ pub(super) fn find_veth(
 
     let mut of_network = Vec::new();
     for veth in veths {
-        let belongs = match driver.kind.as_str() {
-            "bridge" => {
+        let belongs = match driver.kind() {
+            PluginKind::Bridge => {
                 let bridge = Node::root(&driver.conf).text("bridge").unwrap_or_default().unwrap_or("cni0");
                 let master = host.link(Netns::Host, &LinkName::Name(bridge.to_owned()))?;
                 master.is_some_and(|master| master.index == veth.master)
             }
-            "ptp" => {
+            PluginKind::Ptp => {
                 let (routes, subnets) =
                     (host.routes(Netns::Host, veth.index).unwrap_or_default(), network.ip_subnets());
                 routes.iter().any(|route| subnets.iter().any(|subnet| subnet.contains(&route.dst)))

@@ -15,6 +15,7 @@ use ipnet::IpNet;
 use libcni::cache::Attachment;
 use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::plugin_chain::network_of;
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::{PLUGINS, Runtime};
 use libcni::sandbox::Sandbox;
 use model::{Change, Kernel, LinkName};
@@ -45,11 +46,12 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let mut count = 0;
     for attachment in &attachments {
         let Ok(network) = network_of(runtime, attachment) else { continue };
-        let driver = network.main_plugin().kind.clone();
-        if driver == "loopback" {
+        let driver = network.main_plugin();
+        if driver.kind() == PluginKind::Loopback {
             continue;
         }
-        let replaced = *times.entry(driver).or_insert_with_key(|driver| time_of_replacement(runtime, driver));
+        let replaced =
+            *times.entry(driver.name.clone()).or_insert_with_key(|driver| time_of_replacement(runtime, driver));
         let is_older = runtime.cache.saved_at(attachment).zip(replaced).is_some_and(|(saved, time)| saved <= time);
         count += usize::from(is_older && mark(&locator, attachment).is_some());
     }

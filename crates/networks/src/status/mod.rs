@@ -143,9 +143,9 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     let name = &network.name;
     // Its runtime may have the plugins in a directory of its own.
     if network.is_from_cached_result
-        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.kind))
+        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
-        let reason = format!("CNI_PATH has no plugin {} of cnm", plugin.kind);
+        let reason = format!("CNI_PATH has no plugin {} of cnm", plugin.name);
         findings.not_examined.push(format!("network {name}: {NEXT_START}: {reason}"));
         return Ok(false);
     }

@@ -18,7 +18,7 @@ pub(super) fn is_foreign(runtime: &Runtime, user: &RuleOwnerId) -> bool {
     let RuleOwnerId::Container(owner) = user else { return false };
     let mut kinds = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {
-        kinds.retain(|kind| network.plugins.iter().any(|plugin| plugin.kind == *kind));
+        kinds.retain(|kind| network.plugins.iter().any(|plugin| plugin.name == *kind));
     }
     kinds.iter().any(|kind| runtime.find_foreign_plugin(kind).is_some())
 }

@@ -1,0 +1,101 @@
+//! The plugins that the runtime treats in a special way.
+
+/// What the `type` of a plugin or an IPAM plugin names. The executable may be cnm's or another project's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PluginKind {
+    /// The plugin `bandwidth`.
+    Bandwidth,
+    /// The plugin `bridge`.
+    Bridge,
+    /// The plugin `dhcp`.
+    Dhcp,
+    /// The plugin `dnsname`.
+    Dnsname,
+    /// The plugin `dummy`.
+    Dummy,
+    /// The plugin `firewall`.
+    Firewall,
+    /// The plugin `host`.
+    Host,
+    /// The plugin `host-device`.
+    HostDevice,
+    /// The plugin `host-local`.
+    HostLocal,
+    /// The plugin `ipvlan`.
+    Ipvlan,
+    /// The plugin `loopback`.
+    Loopback,
+    /// The plugin `macvlan`.
+    Macvlan,
+    /// The plugin `none`.
+    Null,
+    /// The plugin `portmap`.
+    Portmap,
+    /// The plugin `ptp`.
+    Ptp,
+    /// The plugin `static`.
+    Static,
+    /// The plugin `tap`.
+    Tap,
+    /// The plugin `tuning`.
+    Tuning,
+    /// The plugin `vlan`.
+    Vlan,
+    /// The plugin `vxlan-overlay`.
+    Overlay,
+    /// cnm's `host-local` under its second name, `host-local-ipam`.
+    HostLocalIpam,
+    /// Any other plugin.
+    Other,
+}
+
+impl PluginKind {
+    /// Returns the kind for a value of `type`. The value is a file name, so it is case-sensitive.
+    pub fn from_name(name: &str) -> Self {
+        match name {
+            "bandwidth" => Self::Bandwidth,
+            "bridge" => Self::Bridge,
+            "dhcp" => Self::Dhcp,
+            "dnsname" => Self::Dnsname,
+            "dummy" => Self::Dummy,
+            "firewall" => Self::Firewall,
+            "host" => Self::Host,
+            "host-device" => Self::HostDevice,
+            "host-local" => Self::HostLocal,
+            "ipvlan" => Self::Ipvlan,
+            "loopback" => Self::Loopback,
+            "macvlan" => Self::Macvlan,
+            "none" => Self::Null,
+            "portmap" => Self::Portmap,
+            "ptp" => Self::Ptp,
+            "static" => Self::Static,
+            "tap" => Self::Tap,
+            "tuning" => Self::Tuning,
+            "vlan" => Self::Vlan,
+            "vxlan-overlay" => Self::Overlay,
+            "host-local-ipam" => Self::HostLocalIpam,
+            _ => Self::Other,
+        }
+    }
+
+    /// Whether the plugin is a driver that gives every container a link.
+    pub(crate) const fn always_creates_link(self) -> bool {
+        matches!(
+            self,
+            Self::Bridge
+                | Self::Dummy
+                | Self::HostDevice
+                | Self::Ipvlan
+                | Self::Macvlan
+                | Self::Overlay
+                | Self::Ptp
+                | Self::Tap
+                | Self::Vlan
+        )
+    }
+
+    /// Whether the plugin is a driver that creates no link.
+    pub(crate) const fn never_creates_link(self) -> bool {
+        matches!(self, Self::Host | Self::Loopback | Self::Null)
+    }
+}
