@@ -2,15 +2,14 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::id::{hash, short_id};
+use libcni::views::{AddressRange, StaticAddress};
 use model::interface::first_address;
-use networks::new_network::{AUX_ADDRESSES, static_addresses};
 use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};
 use serde_json::{Map, Value, json};
 
@@ -77,14 +76,15 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
     })
 }
 
-/// The addresses for containers, if they are only a host subnet: `10.7.0.128/25`, or `10.7.0.20-10.7.0.99`. `start` and
-/// `end` are the first and the last range of the subnet.
-fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
-    let address = |range: &Node<'_>, key: &str| range.text(key).ok().flatten()?.parse::<IpAddr>().ok();
-    let (first, last) = (address(start, "rangeStart"), address(end, "rangeEnd"));
-    let subnet: IpNet = start.text("subnet").ok().flatten()?.parse().ok()?;
-    first.or(last)?;
-    let (first, last) = (first.unwrap_or(subnet.network()), last.unwrap_or(subnet.broadcast()));
+/// Returns the addresses for containers if they are only a part of the subnet: `10.7.0.128/25`, or
+/// `10.7.0.20-10.7.0.99`. `lowest` and `highest` are the first and the last range of the subnet.
+fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<String> {
+    if lowest.start.is_none() && highest.end.is_none() {
+        return None;
+    }
+    let subnet: IpNet = lowest.subnet.parse().ok()?;
+    let first = lowest.start.unwrap_or(subnet.network());
+    let last = highest.end.unwrap_or(subnet.broadcast());
     let mut parts = match (first, last) {
         (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
         (IpAddr::V6(first), IpAddr::V6(last)) => IpSubnets::V6(Ipv6Subnets::new(first, last, 0)),
@@ -99,15 +99,14 @@ fn ip_range(start: &Node<'_>, end: &Node<'_>) -> Option<String> {
 /// One entry for each subnet. It has several ranges if containers do not get some addresses between them.
 fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
-    let is_same = |one: &Node<'_>, other: &Node<'_>| one.text("subnet").ok() == other.text("subnet").ok();
     let mut configs = Vec::new();
     for (at, range) in ranges.iter().enumerate() {
-        if !ranges[..at].iter().any(|earlier| is_same(earlier, range)) {
-            let last = ranges.iter().rev().find(|other| is_same(other, range));
+        if !ranges[..at].iter().any(|earlier| earlier.subnet == range.subnet) {
+            let last = ranges.iter().rev().find(|other| other.subnet == range.subnet);
             configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
     }
-    for (address, gateway) in static_addresses(&json!(network.ipam().map(|ipam| ipam.value()))) {
+    for StaticAddress { address, gateway } in network.static_addresses() {
         let mut config = json!({"Subnet": address.trunc()});
         if let Some(gateway) = gateway {
             config["Gateway"] = json!(gateway);
@@ -117,22 +116,21 @@ fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     configs
 }
 
-fn ipam_config(network: &NetworkConfig, range: &Node<'_>, last: &Node<'_>) -> Value {
-    let mut config = json!({"Subnet": range.text("subnet").ok().flatten()});
-    let subnet = range.cidr("subnet").ok().flatten();
+fn ipam_config(network: &NetworkConfig, range: &AddressRange<'_>, last: &AddressRange<'_>) -> Value {
+    let mut config = json!({"Subnet": range.subnet});
+    let subnet = range.subnet.parse::<IpNet>().ok();
     // The default of host-local. Each host of an overlay has its own gateway.
     let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
-    if let Some(gateway) = range.ip("gateway").ok().flatten().or_else(|| first_address(subnet?).filter(|_| has_default))
-    {
+    let default_gateway = if has_default { subnet.and_then(first_address) } else { None };
+    if let Some(gateway) = range.gateway.or(default_gateway) {
         config["Gateway"] = json!(gateway);
     }
     if let Some(addresses) = ip_range(range, last) {
         config["IPRange"] = json!(addresses);
     }
-    let addresses = network.ipam().and_then(|ipam| ipam.object(AUX_ADDRESSES).ok()?);
-    for (name, address) in addresses.iter().flat_map(|addresses| addresses.entries().unwrap_or_default()) {
-        if address.as_ip().is_ok_and(|address| subnet.is_some_and(|subnet| subnet.contains(&address))) {
-            config["AuxiliaryAddresses"][name] = json!(address.value());
+    for (name, address) in network.ipam().map(|ipam| ipam.auxiliary_addresses()).unwrap_or_default() {
+        if subnet.is_some_and(|subnet| subnet.contains(&address)) {
+            config["AuxiliaryAddresses"][name] = json!(address);
         }
     }
     config

@@ -7,7 +7,6 @@ use std::time::SystemTime;
 
 use cni::json::{Json, Node};
 use cni::{Code, Error, Version};
-use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::id::{is_prefix_of, short_id};
@@ -179,39 +178,6 @@ impl NetworkConfig {
         })
     }
 
-    /// The configuration of the network's IPAM plugin.
-    pub fn ipam(&self) -> Option<Node<'_>> {
-        self.plugins.iter().find_map(Plugin::ipam)
-    }
-
-    /// The objects with a `subnet` in the configurations of the IPAM plugins.
-    pub fn ranges(&self) -> Vec<Node<'_>> {
-        let mut all_ranges = Vec::new();
-        for ipam in self.plugins.iter().filter_map(Plugin::ipam) {
-            let sets = ipam.list("ranges").unwrap_or_default();
-            let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
-            all_ranges
-                .extend([ipam].into_iter().chain(ranges).filter(|range| matches!(range.text("subnet"), Ok(Some(_)))));
-        }
-        all_ranges
-    }
-
-    /// The subnets in the configurations of the IPAM plugins, without duplicates.
-    pub fn subnets(&self) -> Vec<String> {
-        let mut subnets = Vec::new();
-        for subnet in self.ranges().iter().filter_map(|range| range.text("subnet").ok().flatten()) {
-            if !subnets.iter().any(|known| known == subnet) {
-                subnets.push(subnet.to_owned());
-            }
-        }
-        subnets
-    }
-
-    /// The valid ones of [`NetworkConfig::subnets`].
-    pub fn ip_subnets(&self) -> Vec<IpNet> {
-        self.subnets().iter().filter_map(|subnet| subnet.parse().ok()).collect()
-    }
-
     /// Whether the network exists without a file and without a container.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
@@ -250,11 +216,6 @@ impl Plugin {
     /// Returns which of the known plugins this is.
     pub fn kind(&self) -> PluginKind {
         PluginKind::from_name(&self.name)
-    }
-
-    /// The configuration of the IPAM plugin.
-    pub fn ipam(&self) -> Option<Node<'_>> {
-        Node::root(&self.conf).object("ipam").ok().flatten()
     }
 
     /// The configuration for the plugin's stdin: its part of the file with the name and the version of the network.

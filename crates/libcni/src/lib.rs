@@ -19,3 +19,4 @@ pub mod published_ports;
 pub mod repair;
 pub mod runtime;
 pub mod sandbox;
+pub mod views;

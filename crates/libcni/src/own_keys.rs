@@ -91,8 +91,8 @@ pub fn of_network(network: &NetworkConfig) -> Vec<OwnKey> {
         keys.extend(of_plugin(&plugin.name, &Node::root(&plugin.conf)));
     }
     for ipam in network.plugins.iter().filter_map(Plugin::ipam) {
-        if let Ok(Some(kind)) = ipam.text("type") {
-            keys.extend(of_plugin(kind, &ipam));
+        if let Some(kind) = ipam.name() {
+            keys.extend(of_plugin(kind, ipam.node()));
         }
     }
     keys

@@ -75,7 +75,7 @@ impl Runtime {
             .position(|directory| kinds.iter().all(|kind| self.is_own_program(&Path::new(directory).join(kind))))?;
 
         if let Some(ipam) = network.ipam()
-            && let Ok(Some(kind)) = ipam.text("type")
+            && let Some(kind) = ipam.name()
         {
             kinds.insert(kind);
         }

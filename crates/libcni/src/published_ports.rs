@@ -10,7 +10,7 @@ use cni::json::{Json, Node};
 use model::ACCEPT_PUBLISHED_PORTS;
 
 use crate::cache::Cache;
-use crate::configuration::{Directory, NetworkConfig, Plugin, read_directory};
+use crate::configuration::{Directory, NetworkConfig, read_directory};
 use crate::plugin_kind::PluginKind;
 
 /// The value of the key in a network. `None` if it is not set.
@@ -72,9 +72,5 @@ fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<NetworkConf
 
 /// Whether two configurations describe one network. Networks of two runtimes may have the same name.
 fn is_same_network(first: &NetworkConfig, second: &NetworkConfig) -> bool {
-    first.name == second.name && bridge_of(first.main_plugin()) == bridge_of(second.main_plugin())
-}
-
-fn bridge_of(plugin: &Plugin) -> Option<&str> {
-    Node::root(&plugin.conf).text("bridge").ok().flatten()
+    first.name == second.name && first.driver_conf().bridge() == second.driver_conf().bridge()
 }

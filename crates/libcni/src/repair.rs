@@ -152,8 +152,8 @@ fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
 
 /// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.
 fn has_foreign_ipam(plugin: &Plugin) -> bool {
-    let kind = plugin.ipam().and_then(|ipam| ipam.text("type").ok().flatten());
-    kind.is_some_and(|kind| !["dhcp", "host-local", "static"].contains(&kind))
+    let kind = plugin.ipam().and_then(|ipam| ipam.kind());
+    kind.is_some_and(|kind| !matches!(kind, PluginKind::Dhcp | PluginKind::HostLocal | PluginKind::Static))
 }
 
 /// Why the plugins of cnm are not called for an endpoint without a mark.

@@ -4,12 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use cni::Error;
-use cni::json::{Node, same_key};
+use cni::json::same_key;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::plugin_chain::network_of;
-use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
 use serde_json::Value;
@@ -87,9 +86,5 @@ pub(crate) fn waiting(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usiz
 
 /// Whether several containers of a network can have one port: with `ingress`, or with conditions.
 pub(crate) fn shares_ports(network: &NetworkConfig) -> bool {
-    network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap).any(|plugin| {
-        let conf = Node::root(&plugin.conf);
-        let has_conditions = |key| conf.list(key).is_ok_and(|conditions| !conditions.is_empty());
-        conf.flag("ingress").unwrap_or_default() || has_conditions("conditionsV4") || has_conditions("conditionsV6")
-    })
+    network.portmaps().any(|portmap| portmap.has_ingress() || portmap.has_conditions())
 }

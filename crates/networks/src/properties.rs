@@ -1,11 +1,7 @@
 //! What Docker's terms say about a network: its driver, scope and address families.
 
-use cni::json::Node;
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
-use serde_json::json;
-
-use crate::new_network::static_addresses;
 
 /// The name of the interface in a sandbox if the user names none.
 pub(crate) const DEFAULT_IFNAME: &str = "eth0";
@@ -47,15 +43,14 @@ pub fn scope(network: &NetworkConfig) -> &'static str {
 
 /// Whether the network is not connected to others.
 pub fn is_internal(network: &NetworkConfig) -> bool {
-    Node::root(&network.main_plugin().conf).flag("internal").unwrap_or_default()
+    network.driver_conf().is_internal()
 }
 
 /// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not report, as
 /// with DHCP, it is IPv4.
 pub fn has_family(network: &NetworkConfig, v6: bool) -> bool {
     let mut subnets = network.ip_subnets();
-    let ipam = json!(network.ipam().map(|ipam| ipam.value()));
-    subnets.extend(static_addresses(&ipam).into_iter().map(|(address, _)| address));
+    subnets.extend(network.static_addresses().iter().map(|entry| entry.address));
     if subnets.is_empty() {
         return !v6 && ipam_driver(network) != DEFAULT_IPAM;
     }
@@ -64,8 +59,9 @@ pub fn has_family(network: &NetworkConfig, v6: bool) -> bool {
 
 /// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.
 pub fn ipam_driver(network: &NetworkConfig) -> &str {
-    match network.ipam().and_then(|ipam| ipam.text("type").ok()?) {
-        None | Some("host-local" | "host-local-ipam") => DEFAULT_IPAM,
-        Some(other) => other,
+    let Some(ipam) = network.ipam() else { return DEFAULT_IPAM };
+    match ipam.kind() {
+        Some(PluginKind::HostLocal | PluginKind::HostLocalIpam) => DEFAULT_IPAM,
+        _ => ipam.name().unwrap_or(DEFAULT_IPAM),
     }
 }

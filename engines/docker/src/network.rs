@@ -95,7 +95,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     };
 
     let network = new.to_cni(&runtime.config_dir)?;
-    check_bursts(&serde_json::from_slice(&network.bytes).unwrap_or_default())?;
+    check_bursts(&network)?;
     let families = [true, false].map(|v4| Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == v4)));
     let subnets = new.to_new_network().subnets;
     // `complete` checks that it has the name of that overlay, too.

@@ -110,8 +110,9 @@ fn complete(
     let mut conflist = new.conflist()?;
     network.add_routes(driver, &mut conflist)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
-    check_bursts(&conflist)?;
+
     let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+    check_bursts(&network)?;
     let network =
         NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() }, ..network };
     if let Some(existing) = existing {

@@ -1,16 +1,15 @@
 //! Asks `overlay-agent` how the other hosts define an overlay, so that the same command creates the same network on
 //! each host.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use agent_protocol::{CreateFlags, Creator, OverlayDefinition, Request, VXLAN_PORT};
 use cni::Error;
-use cni::json::Node;
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_kind::PluginKind;
+use libcni::views::OverlaySettings;
 use model::default_host_prefix;
 use serde::Deserialize;
 use serde_json::Value;
@@ -205,8 +204,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
-        dns: serde_json::from_value(conflist["plugins"][network.main_plugin_index()]["dns"]["nameservers"].clone())
-            .unwrap_or_default(),
+        dns: network.driver_conf().nameservers(),
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
@@ -218,36 +216,22 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
 
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
-    let plugin = network.main_plugin();
-    if plugin.kind() != PluginKind::Overlay {
-        return None;
-    }
-    let conf = Node::root(&plugin.conf);
-    let has = |key: &str| conf.get(key).ok().flatten().is_some_and(|value| !value.is_null());
-    if ["peers", "group", "fdb"].into_iter().any(has) || conf.text("controlPlane").ok()? == Some("evpn") {
+    let overlay = network.overlay()?;
+    if !overlay.uses_agent() {
         return None;
     }
 
-    let (mut subnets, mut host_prefixes) = (BTreeSet::new(), BTreeMap::<IpNet, u8>::new());
-    if let Some(ipam) = plugin.ipam() {
-        let sets = ipam.list("ranges").ok()?;
-        let ranges = sets.iter().filter_map(|set| set.as_list().ok()).flatten();
-        for range in ranges.chain([ipam]) {
-            let Some(subnet) = range.cidr("subnet").ok()?.map(|subnet| subnet.trunc()) else { continue };
-            subnets.insert(subnet);
-            host_prefixes.extend(range.number("hostPrefix", 1..=128).ok()?.map(|prefix| (subnet, prefix)));
-        }
-    }
-
+    // An overlay with invalid settings is not advertised. The plugin reports the error.
+    let OverlaySettings { vni, port, mtu, subnets, host_prefixes, encrypted, ingress } = overlay.settings().ok()?;
     Some(OverlayDefinition {
         name: network.name.clone(),
-        vni: conf.number("vni", 1..=0x00ff_ffff).ok()??,
-        port: conf.number("port", 1..=u16::MAX).ok()?.unwrap_or(VXLAN_PORT),
-        mtu: conf.number("mtu", 1..=u32::MAX).ok()?,
+        vni,
+        port: port.unwrap_or(VXLAN_PORT),
+        mtu,
         subnets,
         host_prefixes,
-        encrypted: conf.flag("encrypted").ok()?,
-        ingress: conf.flag("ingress").ok()?,
+        encrypted,
+        ingress,
         internal: Some(is_internal(network)),
         options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),
         version: None,

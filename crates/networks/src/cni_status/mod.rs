@@ -69,7 +69,7 @@ pub(crate) fn request_of_1_1_0(
     }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
-        let ipam = plugin.ipam().and_then(|ipam| Some(ipam.text("type").ok()??.to_owned()));
+        let ipam = plugin.ipam().and_then(|ipam| Some(ipam.name()?.to_owned()));
         for name in [Some(plugin.name.clone()), ipam].into_iter().flatten() {
             let plugin = Plugin { name, ..plugin.clone() };
             if !supported_versions(runtime, network, &plugin, version)?.contains(&Version::V1_1_0) {

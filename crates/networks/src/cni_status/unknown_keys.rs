@@ -16,12 +16,12 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
             warn_of_plugin(&plugin.name, &Node::root(&plugin.conf), keys);
         }
         if let Some(ipam) = plugin.ipam()
-            && let Ok(Some(kind)) = ipam.text("type")
+            && let Some(kind) = ipam.name()
             && let Some(mut ipam_keys) = runtime.keys_of(kind)
         {
             let read_by_plugin = keys.iter().flatten().filter_map(|key| key.strip_prefix("ipam."));
             ipam_keys.extend(read_by_plugin.map(str::to_owned));
-            warn_of_plugin(kind, &ipam, &ipam_keys);
+            warn_of_plugin(kind, ipam.node(), &ipam_keys);
         }
     }
 }

@@ -11,7 +11,6 @@ pub mod target;
 use std::net::IpAddr;
 use std::path::Path;
 
-use cni::json::Node;
 use cni::{Code, Error};
 use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
@@ -121,8 +120,7 @@ fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], pref
 
 /// The address at which the network publishes ports for which the user names none.
 fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
-    let portmap = network.plugin(PluginKind::Portmap)?;
-    Node::root(&portmap.conf).ip("defaultHostIP").ok().flatten()
+    network.portmaps().next()?.default_host_ip()
 }
 
 /// Checks that a container of the network `none` gets no other network, like Docker.

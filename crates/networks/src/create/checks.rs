@@ -2,21 +2,21 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::{ContainerVariables, Runtime};
+use libcni::views::BandwidthLimit;
 use model::Family;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::mtu;
-use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, LIMITS, name_option};
-use crate::new_network::{BANDWIDTH, Driver, NewSubnet, dns_plugin};
+use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, name_option};
+use crate::new_network::{Driver, NewSubnet, dns_plugin};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
 /// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an
@@ -35,15 +35,12 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
 /// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists
 /// without them.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
-    fn bridge(network: &NetworkConfig) -> Option<&str> {
-        Node::root(&network.main_plugin().conf).text("bridge").ok().flatten()
-    }
-    let Some(name) = bridge(new) else { return Ok(()) };
-    let conf = Node::root(&new.main_plugin().conf);
-    if matches!(conf.get("vlan"), Ok(Some(_))) || conf.flag("unmanaged")? {
+    let conf = new.driver_conf();
+    let Some(name) = conf.bridge() else { return Ok(()) };
+    if conf.has_vlan() || conf.is_unmanaged()? {
         return Ok(());
     }
-    match networks.iter().find(|other| bridge(other) == Some(name)) {
+    match networks.iter().find(|other| other.driver_conf().bridge() == Some(name)) {
         None => Ok(()),
         Some(other) => Err(Error::config(format!("network {} has the bridge {name} already", other.name))
             .with_details("choose another name for the bridge, or leave it out")),
@@ -52,14 +49,11 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
 
 /// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger
 /// than the burst.
-pub fn check_bursts(conflist: &Value) -> Result<(), NetworkError> {
+pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     /// The header of an Ethernet frame with a VLAN tag, bytes.
     const HEADER: u64 = 18;
-    let mtu = conflist["plugins"][0]["mtu"].as_u64().filter(|mtu| *mtu != 0).unwrap_or(mtu::DEFAULT.into());
-    let mut plugins = conflist["plugins"].as_array().into_iter().flatten();
-    let Some(limits) = plugins.find(|plugin| plugin["type"] == BANDWIDTH) else { return Ok(()) };
-    for (rate, key) in LIMITS {
-        let Some((rate, burst)) = limits[rate].as_u64().zip(limits[key].as_u64()) else { continue };
+    let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
+    for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
         // The kernel gets the burst as a time. Rounding takes less than two microseconds of it.
         let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
         if rate != 0 && burst < needed {

@@ -105,13 +105,16 @@ fn create_with_options(
     }
 
     let conflist = build_conflist(runtime, flags, driver, options, &networks)?;
+    let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+    check_bursts(&network)?;
+
     let file = runtime.config_dir.join(format!("zz-{name}.conflist"));
     if file.exists() {
         let error = Error::config(format!("{} exists, but does not define the network {name}", file.display()));
         return Err(error.with_details("repair or delete the file").into());
     }
     store::conflist::check_order(&runtime.config_dir, &file)?;
-    let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(&network)?;
     check_host(runtime, flags, &network, defaults)?;
@@ -165,7 +168,6 @@ fn build_conflist(
     add_ipam_options(&mut conflist, flags)?;
     add_routes(&mut conflist, &flags.route)?;
     mtu::choose(&mut conflist["plugins"][0], &Value::Null);
-    check_bursts(&conflist)?;
 
     conflist[CREATED_BY] = json!(CNM);
     // Without it, CRI-O disconnects the containers of all other runtimes when it starts.

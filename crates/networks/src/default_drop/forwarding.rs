@@ -1,6 +1,5 @@
 //! Whether a firewall of the host drops the packets of a network.
 
-use cni::json::Node;
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
@@ -9,7 +8,7 @@ use model::Family;
 use netfilter::{HostFirewall, UntouchedChain};
 use system::process::is_root;
 
-use libcni::configuration::{NetworkConfig, Plugin};
+use libcni::configuration::NetworkConfig;
 
 /// Fails if another program drops forwarded packets of a network, and has no accept rules for it. Warns if only that
 /// program's rules decide about them.
@@ -24,7 +23,7 @@ pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
 /// Fails like [`check_forwarding`], but returns the warnings.
 pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, Error> {
     let mut warnings: Vec<Error> = Vec::new();
-    let Some(device) = forwarding_device(network.main_plugin()) else { return Ok(warnings) };
+    let Some(device) = forwarding_device(network) else { return Ok(warnings) };
     if !is_root() {
         return Ok(warnings);
     }
@@ -117,26 +116,18 @@ fn untouched(
 }
 
 /// The interface by which the host forwards packets of a network. `None` if it forwards none.
-pub(crate) fn forwarding_device(plugin: &Plugin) -> Option<String> {
-    let conf = Node::root(&plugin.conf);
-    let is_on = |key| conf.flag(key).unwrap_or_default();
-    let text = |key| conf.text(key).ok().flatten().map(str::to_owned);
-    let is_forwarded = (is_on("isGateway") || is_on("isDefaultGateway")) && !is_on("internal");
-    match &*plugin.name {
-        "ptp" => Some("veth".into()),
-        "bridge" if is_forwarded => Some(text("bridge").unwrap_or_else(|| "cni0".into())),
-        "vxlan-overlay" if is_forwarded => Some(
-            text("bridge").unwrap_or_else(|| format!("ov{}", conf.integer("vni").ok().flatten().unwrap_or_default())),
-        ),
-        _ => None,
+pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
+    if network.main_plugin().kind() == PluginKind::Ptp {
+        return Some("veth".into());
     }
+    let conf = network.driver_conf();
+    if conf.is_gateway() && !conf.is_internal() { network.bridge_name() } else { None }
 }
 
 /// The subnets without a gateway mode, which would accept their packets.
 fn unprotected_subnets(network: &NetworkConfig) -> Vec<IpNet> {
-    let has_mode = |family: Family| {
-        let key = if family.is_v6() { "gatewayModeIPv6" } else { "gatewayModeIPv4" };
-        network.plugins.iter().any(|plugin| matches!(Node::root(&plugin.conf).text(key), Ok(Some(_))))
-    };
-    network.ip_subnets().into_iter().filter(|subnet| !has_mode(Family::of(subnet.addr()))).collect()
+    let conf = network.driver_conf();
+    let mut subnets = network.ip_subnets();
+    subnets.retain(|subnet| conf.gateway_mode(Family::of(subnet.addr())).is_none());
+    subnets
 }

@@ -4,7 +4,7 @@
 //! time. The kernel reads only the sysctl `forwarding` of each link, so cnm sets those. IPv6 needs the sysctl of the
 //! whole host, so there cnm waits while Docker starts.
 
-use cni::json::{Json, Node};
+use cni::json::Json;
 use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
@@ -41,9 +41,7 @@ pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> 
 
 /// Enables IPv4 forwarding on all present and future links, if the host is the network's gateway.
 pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error> {
-    let conf = Node::root(&network.main_plugin().conf);
-    let is_gateway = conf.flag("isGateway")? || conf.flag("isDefaultGateway")?;
-    if !is_gateway || is_internal(network) || !has_family(network, false) {
+    if !network.driver_conf().is_gateway() || is_internal(network) || !has_family(network, false) {
         return Ok(());
     }
 

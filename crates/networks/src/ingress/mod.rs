@@ -5,14 +5,12 @@ mod forwarding;
 use std::io;
 use std::path::Path;
 
-use cni::json::Node;
 use cni::{Code, Command, Error, Version};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{attach, detach, join_errors};
-use libcni::plugin_kind::PluginKind;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
@@ -24,17 +22,12 @@ use crate::store;
 
 /// Whether all hosts publish the ports of a network.
 pub fn has_ingress(network: &NetworkConfig) -> bool {
-    has_overlay_flag(network, "ingress")
+    network.overlay().is_some_and(|overlay| overlay.has_ingress())
 }
 
 /// Whether a host needs the links and rules of a network without a container, to reach those of other hosts.
 pub fn exists_without_containers(network: &NetworkConfig) -> bool {
-    has_ingress(network) || has_overlay_flag(network, "podNetwork")
-}
-
-fn has_overlay_flag(network: &NetworkConfig, key: &str) -> bool {
-    let plugin = network.main_plugin();
-    plugin.kind() == PluginKind::Overlay && Node::root(&plugin.conf).flag(key).unwrap_or_default()
+    network.overlay().is_some_and(|overlay| overlay.has_ingress() || overlay.is_pod_network())
 }
 
 /// Calls [`join`] for the selected networks that [exist without containers](exists_without_containers).

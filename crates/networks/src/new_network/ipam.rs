@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use cni::Error;
+use cni::json::{Json, Node};
 use ipnet::IpNet;
+use libcni::views::{AUX_ADDRESSES, IpamConf, StaticAddress};
 use model::interface::first_address;
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
@@ -117,20 +119,16 @@ pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError>
     Ok(ipam)
 }
 
-/// The addresses in a configuration of the IPAM plugin `static`, with their gateways.
-pub fn static_addresses(ipam: &Value) -> Vec<(IpNet, Option<IpAddr>)> {
-    let entries = ipam["addresses"].as_array().filter(|_| ipam["type"] == "static").into_iter().flatten();
-    let read = |entry: &Value| {
-        let gateway = entry["gateway"].as_str().and_then(|text| text.parse().ok());
-        Some((entry["address"].as_str()?.parse().ok()?, gateway))
-    };
-    entries.filter_map(read).collect()
+/// Returns the addresses in a configuration of the IPAM plugin `static`.
+fn static_addresses(ipam: &Value) -> Vec<StaticAddress> {
+    let Ok(ipam) = Json::parse(ipam.to_string().as_bytes()) else { return Vec::new() };
+    IpamConf::new(Node::root(&ipam)).static_addresses()
 }
 
 /// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns
 /// all its default routes. Other plugins have keys that we do not know, but most of them have `routes`.
 pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
-    for (address, gateway) in static_addresses(ipam) {
+    for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
         let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
         // If packets pass the host, it is the gateway.
@@ -153,9 +151,6 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
     routes.into_iter().for_each(|route| route["priority"] = json!(metric));
     Ok(())
 }
-
-/// The key of `host-local` with the names and addresses of `--aux-address`.
-pub const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
 impl NewNetwork {
     /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's

@@ -14,10 +14,9 @@ mod tests;
 
 pub use cluster_options::cluster_options;
 pub(crate) use cluster_options::may_differ_between_hosts;
-pub(crate) use conflist::{BANDWIDTH, derived_vni, dns_plugin};
+pub(crate) use conflist::{derived_vni, dns_plugin};
 pub use description::{NewNetwork, NewSubnet};
 pub use driver::{Driver, parse_driver, parse_ipam_driver};
 pub(crate) use ipam::complete_default_routes;
-pub use ipam::{AUX_ADDRESSES, static_addresses};
 pub use options::{INTERFACE_PREFIX, families, option_names};
 pub use routes::{Route, add_routes};

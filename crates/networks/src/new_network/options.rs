@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cni::Error;
+use libcni::views::BANDWIDTH_KEYS;
 use serde_json::{Map, Value, json};
 
 use self::Setting::{
@@ -256,12 +257,10 @@ fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
 const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
 /// The shortest default burst, bits: a packet with the largest MTU, and its Ethernet header, must pass.
 const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
-/// The keys of the plugin `bandwidth` for each direction: rate and burst.
-pub(crate) const LIMITS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
 
 /// Adds the bursts that the plugin `bandwidth` needs. The default is the traffic of one second.
 fn add_bursts(limits: &mut Map<String, Value>) {
-    for (rate, burst) in LIMITS {
+    for (rate, burst) in BANDWIDTH_KEYS {
         if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
             limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
         }

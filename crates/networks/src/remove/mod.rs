@@ -116,7 +116,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
         pruned => pruned?,
     };
 
-    let data_dir = network.ipam().and_then(|ipam| ipam.text("dataDir").ok().flatten());
+    let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
         pod_routes::remove().map_err(|error| Error::internal(format!("{error:#}")))?;

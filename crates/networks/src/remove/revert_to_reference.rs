@@ -20,7 +20,9 @@ use libcni::own_keys::{self, OwnKey};
 use libcni::plugin_chain::{PluginChain, network_of};
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
+use libcni::views::GatewayMode;
 use linux::Linux;
+use model::Family;
 use netfilter::HostFirewall;
 use plugin::delegate;
 use serde::Serialize;
@@ -144,7 +146,7 @@ impl Successors<'_> {
         let (mut reasons, mut outdated) = (Vec::new(), Vec::new());
         for plugin in &network.plugins {
             let (conf, ipam) = (Node::root(&plugin.conf), plugin.ipam());
-            let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.text("type").ok()??, ipam)));
+            let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.name()?, ipam.node())));
             for (name, conf) in [(plugin.name.as_str(), &conf)].into_iter().chain(ipam) {
                 match self.find(name) {
                     Successor::Removed => reasons.extend(self.find_needs(name, conf)),
@@ -177,9 +179,9 @@ impl Successors<'_> {
         for plugin in &network.plugins {
             reasons.extend(self.find_needs(&plugin.name, &Node::root(&plugin.conf)));
             if let Some(ipam) = plugin.ipam()
-                && let Ok(Some(name)) = ipam.text("type")
+                && let Some(name) = ipam.name()
             {
-                reasons.extend(self.find_needs(name, &ipam));
+                reasons.extend(self.find_needs(name, ipam.node()));
             }
 
             let Successor::Foreign(program) = self.find(&plugin.name) else { continue };
@@ -270,15 +272,15 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 
 /// Adds the masquerading rules of the reference plugins, whose DEL fails without them.
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment: &Attachment) -> Result<(), Error> {
-    let (conf, owner) = (Node::root(&driver.conf), attachment.owner());
+    let conf = driver.driver_conf();
+    let owner = attachment.owner();
     let is_of_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
-    // The additional rules would override these keys.
-    let overrides = own_keys::of_plugin(&driver.name, &conf).iter().map(|key| key.name).any(|key| {
-        key.starts_with("outboundAddress")
-            || (key.starts_with("gatewayMode")
-                && !conf.text(key).is_ok_and(|mode| mode.is_none_or(|mode| mode.starts_with("nat"))))
-    });
-    if !is_of_cnm || !conf.flag("ipMasq")? || overrides {
+    // The additional rules would override an outbound address, or a gateway mode without NAT.
+    let overrides = driver.kind() == PluginKind::Bridge
+        && Family::BOTH.into_iter().any(|family| {
+            conf.outbound_address(family).is_some() || conf.gateway_mode(family) == Some(GatewayMode::WithoutNat)
+        });
+    if !is_of_cnm || !conf.masquerades()? || overrides {
         return Ok(());
     }
 

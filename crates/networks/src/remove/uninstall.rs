@@ -101,7 +101,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
 fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
     let is_of_cnm = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let has_own_plugin = |network: NetworkConfig| {
-        let ipam = network.ipam().and_then(|ipam| ipam.text("type").ok().flatten());
+        let ipam = network.ipam().and_then(|ipam| ipam.name());
         network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(|kind| runtime.is_own_plugin(kind))
     };
     let ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());

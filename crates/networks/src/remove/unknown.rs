@@ -1,7 +1,6 @@
 //! Finds containers that the reference plugins have connected, and that no runtime has saved where cnm looks.
 
 use cni::Error;
-use cni::json::Node;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::recorded_veths;
@@ -31,8 +30,8 @@ pub(super) fn find_veth(
     for veth in veths {
         let belongs = match driver.kind() {
             PluginKind::Bridge => {
-                let bridge = Node::root(&driver.conf).text("bridge").unwrap_or_default().unwrap_or("cni0");
-                let master = host.link(Netns::Host, &LinkName::Name(bridge.to_owned()))?;
+                let bridge = network.bridge_name().unwrap_or_default();
+                let master = host.link(Netns::Host, &LinkName::Name(bridge))?;
                 master.is_some_and(|master| master.index == veth.master)
             }
             PluginKind::Ptp => {

@@ -3,6 +3,7 @@
 use cni::{AddResult, Code, Error, Ip};
 use libcni::cache::Attachment;
 use libcni::plugin_chain::{network_of, parse_result};
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::interface::addresses_of;
 
@@ -19,10 +20,9 @@ pub(crate) struct ChangedLease {
 /// Compares the saved result with the lease. `None` if they agree, or if the network does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<ChangedLease> {
     let network = network_of(runtime, attachment).ok()?;
-    let request = network.main_plugin().request(&network);
-    let ipam = request.get("ipam").filter(|ipam| ipam["type"] == "dhcp")?;
-    let (owner, ifname) = (attachment.owner(), &attachment.ifname);
-    let lease = dhcp::read_changed_lease(ipam["daemonSocketPath"].as_str().filter(|path| !path.is_empty()), owner)?;
+    let ipam = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp))?;
+    let lease = dhcp::read_changed_lease(ipam.daemon_socket(), attachment.owner())?;
+    let ifname = &attachment.ifname;
 
     let version = network.known_version().ok()?;
     let saved = parse_result(attachment.result.as_ref()?, version).ok()?;

@@ -5,7 +5,6 @@ use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::runtime::Runtime;
-use serde_json::Value;
 
 /// Adds the networks of containers that `networks` lacks. One that has the name of a built-in network replaces it, like
 /// `bridge` of nerdctl.
@@ -28,8 +27,8 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
 }
 
 fn has_same_bridge(first: &NetworkConfig, second: &NetworkConfig) -> bool {
-    let [first, second]: [Value; 2] = [first, second].map(|network| network.main_plugin().request(network));
-    ["type", "bridge"].iter().all(|key| first[key] == second[key])
+    first.main_plugin().name == second.main_plugin().name
+        && first.driver_conf().bridge() == second.driver_conf().bridge()
 }
 
 #[cfg(test)]

@@ -41,12 +41,8 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
         }
     }
 
-    for (_, network) in podman::read_all() {
-        // podman ignores invalid files, too.
-        let Ok(network) = network else { continue };
-        let name = network["name"].as_str().unwrap_or_default();
-        let subnets = network["subnets"].as_array().into_iter().flatten().filter_map(|entry| entry["subnet"].as_str());
-        for subnet in subnets.filter_map(|subnet| subnet.parse::<IpNet>().ok()) {
+    for (name, subnets) in podman::subnets_by_network() {
+        for subnet in subnets {
             used.push(UsedSubnet { subnet, user: format!("subnet {subnet} of podman's network {name}") });
         }
     }

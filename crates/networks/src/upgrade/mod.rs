@@ -8,13 +8,14 @@ mod ufw_rules;
 use std::collections::HashSet;
 use std::path::Path;
 
-use cni::json::{Json, Node};
+use cni::json::Json;
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use libcni::configuration::NetworkConfig;
 use libcni::published_ports::setting_of;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
+use libcni::views::GatewayMode;
 use linux::Linux;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, ingress_addresses};
 use netfilter::{Redirection, is_settings_upgrade_pending};
@@ -200,8 +201,8 @@ fn opens_ports(network: &NetworkConfig) -> bool {
 
 /// Whether other machines may connect to every port of a network's containers.
 fn is_unprotected(network: &NetworkConfig) -> bool {
-    let conf = Node::root(&network.main_plugin().conf);
-    ["gatewayModeIPv4", "gatewayModeIPv6"].iter().any(|key| matches!(conf.text(key), Ok(Some("nat-unprotected"))))
+    let conf = network.driver_conf();
+    Family::BOTH.into_iter().any(|family| conf.gateway_mode(family) == Some(GatewayMode::NatUnprotected))
 }
 
 /// One sentence with advice for each network with containers whose packets another firewall drops, or may drop.
@@ -237,7 +238,7 @@ fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 fn subnets_of(networks: &[NetworkConfig]) -> Vec<Subnet> {
     let mut subnets = Vec::new();
     for network in networks {
-        let device = forwarding_device(network.main_plugin()).unwrap_or_default();
+        let device = forwarding_device(network).unwrap_or_default();
         let mut addresses = network.ip_subnets();
         if has_ingress(network) {
             addresses.push(ingress_addresses(Family::V4));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cni::{Code, Error};
+use ipnet::IpNet;
 use libcni::configuration::{Directory, NetworkConfig};
 use libcni::runtime::is_rootless_podman;
 use serde::Deserialize;
@@ -27,8 +28,22 @@ pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     }
 }
 
+/// Returns the name and the subnets of each podman network, whatever its driver is.
+pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
+    let mut networks = Vec::new();
+    for (_, network) in read_all() {
+        // podman ignores invalid files, too.
+        let Ok(network) = network else { continue };
+        let name = network["name"].as_str().unwrap_or_default().to_owned();
+        let entries = network["subnets"].as_array().into_iter().flatten();
+        let subnets = entries.filter_map(|entry| entry["subnet"].as_str()?.parse().ok()).collect();
+        networks.push((name, subnets));
+    }
+    networks
+}
+
 /// All networks of podman as JSON, with their files. Those with other drivers may have unknown fields.
-pub(crate) fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
+fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
     let files = networks_directories().into_iter().flat_map(|directory| files(&directory));
     files.map(|file| (file.clone(), read(&file))).collect()
 }

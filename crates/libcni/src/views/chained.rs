@@ -1,0 +1,72 @@
+//! The keys of the chained plugins `portmap` and `bandwidth`.
+
+use std::net::IpAddr;
+
+use cni::json::Node;
+use serde_json::json;
+
+use crate::configuration::NetworkConfig;
+use crate::plugin_kind::PluginKind;
+
+/// The keys of the plugin `bandwidth` for each direction: rate and burst.
+pub const BANDWIDTH_KEYS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
+
+/// The configuration of the plugin `portmap`.
+#[derive(Debug)]
+pub struct PortmapConf<'a>(Node<'a>);
+
+/// The limit of the plugin `bandwidth` for one direction.
+#[derive(Debug)]
+pub struct BandwidthLimit {
+    /// The rate in bits per second. 0 means unlimited.
+    pub rate: u64,
+    /// The burst in bits.
+    pub burst: u64,
+    /// The key of the burst, for messages.
+    pub burst_key: &'static str,
+}
+
+impl NetworkConfig {
+    /// Returns the configuration of each `portmap` in the network's list.
+    pub fn portmaps(&self) -> impl Iterator<Item = PortmapConf<'_>> {
+        let portmaps = self.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap);
+        portmaps.map(|plugin| PortmapConf(Node::root(&plugin.conf)))
+    }
+
+    /// Returns the limits of the directions that have both a rate and a burst.
+    pub fn bandwidth_limits(&self) -> Vec<BandwidthLimit> {
+        let Some(plugin) = self.plugin(PluginKind::Bandwidth) else { return Vec::new() };
+        let conf = Node::root(&plugin.conf);
+        let mut limits = Vec::new();
+        for (rate_key, burst_key) in BANDWIDTH_KEYS {
+            if let Some(rate) = read_bits(&conf, rate_key)
+                && let Some(burst) = read_bits(&conf, burst_key)
+            {
+                limits.push(BandwidthLimit { rate, burst, burst_key });
+            }
+        }
+        limits
+    }
+}
+
+fn read_bits(conf: &Node<'_>, key: &str) -> Option<u64> {
+    let node = conf.get(key).ok()??;
+    json!(node.value()).as_u64()
+}
+
+impl PortmapConf<'_> {
+    /// The host's address for published ports that name no address.
+    pub fn default_host_ip(&self) -> Option<IpAddr> {
+        self.0.ip("defaultHostIP").ok()?
+    }
+
+    /// Whether ports are published on all hosts of the overlay.
+    pub fn has_ingress(&self) -> bool {
+        self.0.flag("ingress").unwrap_or_default()
+    }
+
+    /// Whether only packets that match additional conditions are forwarded to the containers.
+    pub fn has_conditions(&self) -> bool {
+        ["conditionsV4", "conditionsV6"].iter().any(|key| self.0.list(key).is_ok_and(|list| !list.is_empty()))
+    }
+}

@@ -1,0 +1,113 @@
+//! The keys that `bridge`, `vxlan-overlay` and other drivers have in common.
+
+use std::net::IpAddr;
+
+use cni::Error;
+use cni::json::Node;
+use model::Family;
+
+use crate::configuration::{NetworkConfig, Plugin};
+use crate::plugin_kind::PluginKind;
+
+/// The bridge that the plugin `bridge` uses if its configuration names none.
+const DEFAULT_BRIDGE: &str = "cni0";
+
+/// The configuration of a plugin that connects containers.
+#[derive(Debug)]
+pub struct DriverConf<'a>(Node<'a>);
+
+/// A value of `gatewayModeIPv4` or `gatewayModeIPv6`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GatewayMode {
+    /// `nat`: other machines reach only published ports.
+    Nat,
+    /// `nat-unprotected`: other machines reach all ports.
+    NatUnprotected,
+    /// `routed`, `isolated` or an unknown mode.
+    WithoutNat,
+}
+
+impl Plugin {
+    /// Returns the plugin's configuration, read as a driver's.
+    pub fn driver_conf(&self) -> DriverConf<'_> {
+        DriverConf(Node::root(&self.conf))
+    }
+}
+
+impl NetworkConfig {
+    /// Returns the configuration of the main plugin.
+    pub fn driver_conf(&self) -> DriverConf<'_> {
+        self.main_plugin().driver_conf()
+    }
+
+    /// Returns the configured or default bridge of a bridge or overlay network, and `None` for other networks.
+    pub fn bridge_name(&self) -> Option<String> {
+        let conf = self.driver_conf();
+        let default = match self.main_plugin().kind() {
+            PluginKind::Bridge => DEFAULT_BRIDGE.to_owned(),
+            PluginKind::Overlay => format!("ov{}", conf.0.integer("vni").ok().flatten().unwrap_or_default()),
+            _ => return None,
+        };
+        Some(conf.bridge().map_or(default, str::to_owned))
+    }
+}
+
+impl<'a> DriverConf<'a> {
+    /// The bridge that the configuration names. [`NetworkConfig::bridge_name`] also knows the defaults.
+    pub fn bridge(&self) -> Option<&'a str> {
+        self.0.text("bridge").ok()?
+    }
+
+    /// The MTU of the containers' interfaces. `None` if the plugin chooses the MTU.
+    pub fn mtu(&self) -> Option<u32> {
+        self.0.number("mtu", 1..=u32::MAX).ok()?
+    }
+
+    /// Whether the containers are in a VLAN of the bridge.
+    pub fn has_vlan(&self) -> bool {
+        matches!(self.0.get("vlan"), Ok(Some(_)))
+    }
+
+    /// Whether the bridge exists independently of the network. Fails if `unmanaged` is no boolean.
+    pub fn is_unmanaged(&self) -> Result<bool, Error> {
+        self.0.flag("unmanaged")
+    }
+
+    /// Whether the network is cut off from all other networks.
+    pub fn is_internal(&self) -> bool {
+        self.0.flag("internal").unwrap_or_default()
+    }
+
+    /// Whether the host is the containers' gateway.
+    pub fn is_gateway(&self) -> bool {
+        self.0.flag("isGateway").unwrap_or_default() || self.0.flag("isDefaultGateway").unwrap_or_default()
+    }
+
+    /// Whether outgoing packets are masqueraded. Fails if `ipMasq` is no boolean.
+    pub fn masquerades(&self) -> Result<bool, Error> {
+        self.0.flag("ipMasq")
+    }
+
+    /// The gateway mode of an address family.
+    pub fn gateway_mode(&self, family: Family) -> Option<GatewayMode> {
+        let key = if family.is_v6() { "gatewayModeIPv6" } else { "gatewayModeIPv4" };
+        Some(match self.0.text(key).ok()?? {
+            "nat" => GatewayMode::Nat,
+            "nat-unprotected" => GatewayMode::NatUnprotected,
+            _ => GatewayMode::WithoutNat,
+        })
+    }
+
+    /// The source address that outgoing packets of an address family get.
+    pub fn outbound_address(&self, family: Family) -> Option<IpAddr> {
+        let key = if family.is_v6() { "outboundAddressIPv6" } else { "outboundAddressIPv4" };
+        self.0.ip(key).ok()?
+    }
+
+    /// The DNS servers in `dns`. Empty if one of them is invalid.
+    pub fn nameservers(&self) -> Vec<IpAddr> {
+        let Ok(Some(dns)) = self.0.object("dns") else { return Vec::new() };
+        let servers = dns.list("nameservers").unwrap_or_default();
+        servers.iter().map(Node::as_ip).collect::<Result<_, _>>().unwrap_or_default()
+    }
+}

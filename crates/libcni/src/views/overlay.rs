@@ -1,0 +1,93 @@
+//! The keys of the plugin `vxlan-overlay`, as they are written.
+//!
+//! The plugin's parser cannot replace this view: it needs a container's request, and asks the kernel and
+//! `overlay-agent` for the underlay, the MTU and the host subnets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cni::Error;
+use cni::json::Node;
+use ipnet::IpNet;
+
+use crate::configuration::NetworkConfig;
+use crate::plugin_kind::PluginKind;
+
+/// The highest VXLAN network identifier, which has 24 bits.
+const MAX_VNI: u32 = 0x00ff_ffff;
+
+/// The configuration of the plugin `vxlan-overlay`.
+#[derive(Debug)]
+pub struct OverlayConf<'a>(Node<'a>);
+
+/// The settings on which all hosts of an overlay must agree.
+#[derive(Debug)]
+pub struct OverlaySettings {
+    /// The VXLAN network identifier.
+    pub vni: u32,
+    /// The UDP port of the tunnels, if the configuration names a port.
+    pub port: Option<u16>,
+    /// The MTU. `None` if each host derives it from its underlay.
+    pub mtu: Option<u32>,
+    /// The subnets of the whole overlay.
+    pub subnets: BTreeSet<IpNet>,
+    /// The prefix length of the host subnets, for each subnet that has `hostPrefix`.
+    pub host_prefixes: BTreeMap<IpNet, u8>,
+    /// Whether WireGuard encrypts the tunnels.
+    pub encrypted: bool,
+    /// Whether all hosts publish the containers' ports.
+    pub ingress: bool,
+}
+
+impl NetworkConfig {
+    /// Returns the main plugin's configuration if the network is an overlay.
+    pub fn overlay(&self) -> Option<OverlayConf<'_>> {
+        let plugin = self.main_plugin();
+        (plugin.kind() == PluginKind::Overlay).then(|| OverlayConf(Node::root(&plugin.conf)))
+    }
+}
+
+impl OverlayConf<'_> {
+    /// Whether all hosts publish the containers' ports.
+    pub fn has_ingress(&self) -> bool {
+        self.0.flag("ingress").unwrap_or_default()
+    }
+
+    /// Whether the containers are Kubernetes pods.
+    pub fn is_pod_network(&self) -> bool {
+        self.0.flag("podNetwork").unwrap_or_default()
+    }
+
+    /// Whether the hosts find each other by `overlay-agent`, and not by static lists, multicast or EVPN.
+    pub fn uses_agent(&self) -> bool {
+        let names_hosts = ["peers", "group", "fdb"].iter().any(|key| matches!(self.0.get(key), Ok(Some(_))));
+        !names_hosts && self.0.text("controlPlane").is_ok_and(|name| name != Some("evpn"))
+    }
+
+    /// Reads the settings on which all hosts must agree. Fails if one is invalid, or `vni` is missing.
+    pub fn settings(&self) -> Result<OverlaySettings, Error> {
+        let conf = &self.0;
+        let mut subnets = BTreeSet::new();
+        let mut host_prefixes = BTreeMap::new();
+        if let Some(ipam) = conf.object("ipam")? {
+            let sets = ipam.list("ranges")?;
+            let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
+            for range in ranges.chain([ipam]) {
+                let Some(subnet) = range.cidr("subnet")? else { continue };
+                subnets.insert(subnet.trunc());
+                if let Some(prefix) = range.number("hostPrefix", 1..=128_u8)? {
+                    host_prefixes.insert(subnet.trunc(), prefix);
+                }
+            }
+        }
+
+        Ok(OverlaySettings {
+            vni: conf.number("vni", 1..=MAX_VNI)?.ok_or_else(|| conf.missing("vni", "expected a number"))?,
+            port: conf.number("port", 1..=u16::MAX)?,
+            mtu: conf.number("mtu", 1..=u32::MAX)?,
+            subnets,
+            host_prefixes,
+            encrypted: conf.flag("encrypted")?,
+            ingress: conf.flag("ingress")?,
+        })
+    }
+}
