@@ -6,6 +6,8 @@ use cni::Error;
 use libcni::views::BANDWIDTH_KEYS;
 use serde_json::{Map, Value, json};
 
+use self::DefaultValue::{Off, On, Word, ZeroBits};
+use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};
 use self::Setting::{
     Bits, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, Of, ReadByCnm, Text, Unsupported,
 };
@@ -56,13 +58,43 @@ impl Setting {
     }
 }
 
+/// Whether the hosts of an overlay must agree on an option.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// All hosts have the same value. The overlay's definition lists it under this name, unless it is the default.
+    Cluster(&'static str, DefaultValue),
+    /// All hosts have the same value, and the overlay's definition has a field for it.
+    Field,
+    /// Like `Field`, but a host's `default-network-opts` also apply to an overlay that exists already.
+    FieldWithHostDefault,
+    /// Each host has its own value: the option depends on the host's interfaces, addresses, firewall or other
+    /// networks, or overlays do not have the option.
+    Host,
+    /// No network can have the option.
+    Unsupported,
+}
+
+/// The type and the default value of an option that all hosts share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DefaultValue {
+    /// A boolean that is `true`.
+    On,
+    /// A boolean that is `false`.
+    Off,
+    /// A rate or a burst of 0, which means unlimited.
+    ZeroBits,
+    /// A string with this value.
+    Word(&'static str),
+}
+
 /// An option of some drivers.
-struct OptionSpec {
+pub(super) struct OptionSpec {
     /// [`ALL`] drivers, or those that have it.
     drivers: &'static [Driver],
     /// All names of the option. The first one is shown in errors.
-    names: &'static [&'static str],
+    pub(super) names: &'static [&'static str],
     setting: Setting,
+    pub(super) scope: Scope,
 }
 
 impl OptionSpec {
@@ -72,59 +104,81 @@ impl OptionSpec {
     }
 }
 
-const fn option(drivers: &'static [Driver], names: &'static [&'static str], setting: Setting) -> OptionSpec {
-    OptionSpec { drivers, names, setting }
+const fn option(
+    drivers: &'static [Driver],
+    names: &'static [&'static str],
+    setting: Setting,
+    scope: Scope,
+) -> OptionSpec {
+    OptionSpec { drivers, names, setting, scope }
 }
 
-const OPTIONS: &[OptionSpec] = &[
-    option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu")),
-    option(ALL, &["no_default_route"], NoDefaultRoute),
-    option(ALL, &["metric"], Metric),
-    option(ALL, &[ENABLE_IPV4], ReadByCnm),
-    option(ALL, &[ENABLE_IPV6], ReadByCnm),
-    option(ALL, &[INTERFACE_PREFIX], ReadByCnm),
-    option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4")),
-    option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6")),
-    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Of("portmap", &Text("defaultHostIP"))),
-    option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces")),
-    option(BRIDGES, &["acceptPublishedPorts"], Of("firewall", &Flag("acceptPublishedPorts"))),
-    option(WITH_VETH, &["ingressRate"], Of("bandwidth", &Bits("ingressRate"))),
-    option(WITH_VETH, &["ingressBurst"], Of("bandwidth", &Bits("ingressBurst"))),
-    option(WITH_VETH, &["egressRate"], Of("bandwidth", &Bits("egressRate"))),
-    option(WITH_VETH, &["egressBurst"], Of("bandwidth", &Bits("egressBurst"))),
-    option(BRIDGES, &["com.docker.network.bridge.name", "bridge"], Text("bridge")),
-    option(BRIDGES, &["com.docker.network.bridge.enable_ip_masquerade", "ipMasq"], Flag("ipMasq")),
-    option(BRIDGES, &["com.docker.network.bridge.enable_icc", "icc"], Flag("icc")),
-    option(BRIDGES, &["com.docker.network.bridge.gateway_mode_ipv4", "gatewayModeIPv4"], Text("gatewayModeIPv4")),
-    option(BRIDGES, &["com.docker.network.bridge.gateway_mode_ipv6", "gatewayModeIPv6"], Text("gatewayModeIPv6")),
-    option(BRIDGES, &["isolate"], Isolate),
-    option(&[Driver::Bridge, Driver::UnmanagedBridge], &["vlan"], Number("vlan")),
-    option(&[Driver::Bridge, Driver::UnmanagedBridge], &[MODE], ReadByCnm),
-    option(&[Driver::UnmanagedBridge], &["com.docker.network.bridge.name", "bridge"], Text("bridge")),
-    option(&[Driver::Bridge], &["vrf"], Text("vrf")),
-    option(&[Driver::Macvlan, Driver::Ipvlan], &["parent", "master"], Text("master")),
-    option(&[Driver::Macvlan], &["mode", "macvlan_mode"], Text("mode")),
-    option(&[Driver::Ipvlan], &["mode", "ipvlan_mode"], Text("mode")),
-    option(&[Driver::Macvlan], &["bclim"], Number("bclim")),
-    option(&[Driver::Ipvlan], &["ipvlan_flag", "flag"], Text("flag")),
-    option(&[Driver::Macvlan], &["hostAccess"], Flag("hostAccess")),
-    option(&[Driver::Macvlan], &["hostAddress"], Text("hostAddress")),
-    option(&[Driver::Overlay], &["vni", "com.docker.network.driver.overlay.vxlanid_list"], Number("vni")),
-    option(&[Driver::Overlay], &["port"], Number("port")),
-    option(&[Driver::Overlay], &["underlay"], Text("underlay")),
-    option(&[Driver::Overlay], &["controlPlane"], Text("controlPlane")),
-    option(&[Driver::Overlay], &["hostPrefix"], HostPrefix),
-    option(&[Driver::Overlay], &["encrypted"], Flag("encrypted")),
-    option(&[Driver::Overlay], &["ingress"], Flag("ingress")),
+pub(super) const OPTIONS: &[OptionSpec] = &[
+    option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
+    option(ALL, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
+    option(ALL, &["metric"], Metric, Host),
+    option(ALL, &[ENABLE_IPV4], ReadByCnm, Field),
+    option(ALL, &[ENABLE_IPV6], ReadByCnm, Field),
+    option(ALL, &[INTERFACE_PREFIX], ReadByCnm, Host),
+    option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4"), Host),
+    option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6"), Host),
+    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Of("portmap", &Text("defaultHostIP")), Host),
+    option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces"), Host),
+    option(BRIDGES, &["acceptPublishedPorts"], Of("firewall", &Flag("acceptPublishedPorts")), Host),
+    option(WITH_VETH, &["ingressRate"], Of("bandwidth", &Bits("ingressRate")), Cluster("ingressRate", ZeroBits)),
+    option(WITH_VETH, &["ingressBurst"], Of("bandwidth", &Bits("ingressBurst")), Cluster("ingressBurst", ZeroBits)),
+    option(WITH_VETH, &["egressRate"], Of("bandwidth", &Bits("egressRate")), Cluster("egressRate", ZeroBits)),
+    option(WITH_VETH, &["egressBurst"], Of("bandwidth", &Bits("egressBurst")), Cluster("egressBurst", ZeroBits)),
+    option(BRIDGES, &["com.docker.network.bridge.name", "bridge"], Text("bridge"), Host),
+    option(
+        BRIDGES,
+        &["com.docker.network.bridge.enable_ip_masquerade", "ipMasq"],
+        Flag("ipMasq"),
+        Cluster("ipMasq", On),
+    ),
+    option(BRIDGES, &["com.docker.network.bridge.enable_icc", "icc"], Flag("icc"), Cluster("icc", On)),
+    option(
+        BRIDGES,
+        &["com.docker.network.bridge.gateway_mode_ipv4", "gatewayModeIPv4"],
+        Text("gatewayModeIPv4"),
+        Cluster("gatewayModeIPv4", Word("nat")),
+    ),
+    option(
+        BRIDGES,
+        &["com.docker.network.bridge.gateway_mode_ipv6", "gatewayModeIPv6"],
+        Text("gatewayModeIPv6"),
+        Cluster("gatewayModeIPv6", Word("nat")),
+    ),
+    option(BRIDGES, &["isolate"], Isolate, Cluster("isolate", On)),
+    option(&[Driver::Bridge, Driver::UnmanagedBridge], &["vlan"], Number("vlan"), Host),
+    option(&[Driver::Bridge, Driver::UnmanagedBridge], &[MODE], ReadByCnm, Host),
+    option(&[Driver::UnmanagedBridge], &["com.docker.network.bridge.name", "bridge"], Text("bridge"), Host),
+    option(&[Driver::Bridge], &["vrf"], Text("vrf"), Host),
+    option(&[Driver::Macvlan, Driver::Ipvlan], &["parent", "master"], Text("master"), Host),
+    option(&[Driver::Macvlan], &["mode", "macvlan_mode"], Text("mode"), Host),
+    option(&[Driver::Ipvlan], &["mode", "ipvlan_mode"], Text("mode"), Host),
+    option(&[Driver::Macvlan], &["bclim"], Number("bclim"), Host),
+    option(&[Driver::Ipvlan], &["ipvlan_flag", "flag"], Text("flag"), Host),
+    option(&[Driver::Macvlan], &["hostAccess"], Flag("hostAccess"), Host),
+    option(&[Driver::Macvlan], &["hostAddress"], Text("hostAddress"), Host),
+    option(&[Driver::Overlay], &["vni", "com.docker.network.driver.overlay.vxlanid_list"], Number("vni"), Field),
+    option(&[Driver::Overlay], &["port"], Number("port"), Field),
+    option(&[Driver::Overlay], &["underlay"], Text("underlay"), Host),
+    option(&[Driver::Overlay], &["controlPlane"], Text("controlPlane"), Host),
+    option(&[Driver::Overlay], &["hostPrefix"], HostPrefix, Field),
+    option(&[Driver::Overlay], &["encrypted"], Flag("encrypted"), Field),
+    option(&[Driver::Overlay], &["ingress"], Flag("ingress"), Field),
     option(
         BRIDGES,
         &["com.docker.network.bridge.inhibit_ipv4"],
         Unsupported("to use a bridge without an address of the host, create the bridge, and add -o mode=unmanaged"),
+        Scope::Unsupported,
     ),
     option(
         ALL,
         &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
         Unsupported("leave it out: neighbours learn the MAC address of a new container without repeated messages"),
+        Scope::Unsupported,
     ),
 ];
 
@@ -163,7 +217,12 @@ pub fn families(options: &BTreeMap<String, String>) -> Result<[Option<bool>; 2],
 
 /// All names of the option that has this one. `None` if the driver has no such option.
 pub(crate) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
-    OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name)).map(|option| option.names)
+    find_option(driver, name).map(|option| option.names)
+}
+
+/// Finds a driver's option by any of its names.
+pub(super) fn find_option(driver: Driver, name: &str) -> Option<&'static OptionSpec> {
+    OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name))
 }
 
 /// The names of all options that a driver supports.
