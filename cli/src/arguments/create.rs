@@ -12,7 +12,7 @@ use super::parsers::{
     IpRange, parse_aux_address, parse_key_value, parse_range, parse_route, parse_scope, parse_subnet, unsupported,
 };
 use networks::create::CreateOptions;
-use networks::new_network::{Driver, Route, parse_driver, parse_ipam_driver};
+use networks::new_network::{Driver, Families, IpamDriver, NewNetwork, Route, parse_driver, parse_ipam_driver};
 
 pub(super) const CREATE_HELP: &str = "\
 Without --subnet, the network gets the next free subnet of the pools in /etc/cni/cnm.toml:
@@ -147,29 +147,34 @@ pub(crate) struct CreateArguments {
     unsupported: UnsupportedOptions,
 }
 
-impl From<CreateArguments> for CreateOptions {
-    fn from(arguments: CreateArguments) -> Self {
-        Self {
-            name: arguments.name,
-            driver: arguments.driver,
-            subnet: arguments.subnet,
-            gateway: arguments.gateway,
-            ip_range: arguments.ip_range,
-            aux_address: arguments.aux_address,
-            ipv4: arguments.ipv4,
-            ipv6: arguments.ipv6,
-            internal: arguments.internal,
-            label: arguments.label,
-            opt: arguments.options,
-            route: arguments.route,
-            interface_name: arguments.interface_name,
-            disable_dns: arguments.disable_dns,
-            dns: arguments.dns,
-            ignore: arguments.ignore,
-            ipam_driver: arguments.ipam_driver,
-            ipam_opt: arguments.ipam_opt,
-            scope: arguments.scope,
-        }
+impl CreateArguments {
+    /// Splits the arguments into the description of the network and the remaining flags.
+    pub(crate) fn into_request(self) -> (NewNetwork, CreateOptions) {
+        let ipam_driver = IpamDriver::from_name(&self.ipam_driver);
+        let new = NewNetwork {
+            name: self.name,
+            driver: self.driver,
+            subnets: self.subnet.into_iter().map(Into::into).collect(),
+            dhcp: ipam_driver == IpamDriver::Dhcp,
+            internal: self.internal,
+            dns: !self.disable_dns,
+            dns_servers: self.dns,
+            options: self.options.into_iter().collect(),
+            labels: self.label.into_iter().collect(),
+        };
+        let flags = CreateOptions {
+            families: Families { v4: self.ipv4, v6: self.ipv6 },
+            ipam_driver,
+            ipam_opt: self.ipam_opt,
+            gateway: self.gateway,
+            ip_range: self.ip_range,
+            aux_address: self.aux_address,
+            route: self.route,
+            interface_name: self.interface_name,
+            ignore: self.ignore,
+            scope: self.scope,
+        };
+        (new, flags)
     }
 }
 

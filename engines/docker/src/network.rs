@@ -17,7 +17,7 @@ use networks::cluster::definitions;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
 use networks::engines::multi_engine;
 use networks::new_network::error::Cause;
-use networks::new_network::{Driver, INTERFACE_PREFIX, NewNetwork, cluster_options};
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::privileges::quote;
 use networks::remove::remove_network;
 use networks::store::docker::{self as saved, DockerNetwork};
@@ -96,7 +96,10 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 
     let network = new.to_cni(&runtime.config_dir)?;
     check_bursts(&network)?;
-    let families = [true, false].map(|v4| Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == v4)));
+    let families = Families {
+        v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
+        v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
+    };
     let subnets = new.to_new_network().subnets;
     // `complete` checks that it has the name of that overlay, too.
     let mut of_docker = saved::read_all().into_iter().flat_map(|(_, other)| other).flat_map(|other| other.subnets);

@@ -9,7 +9,7 @@ use networks::create::checks::{check_bridge, check_bursts, check_configuration, 
 use networks::create::defaults::{Choices, Defaults};
 use networks::engines::multi_engine;
 use networks::new_network::error::NetworkError;
-use networks::new_network::{Driver, INTERFACE_PREFIX, NewSubnet, families, mtu};
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewSubnet, families, mtu};
 use networks::store;
 use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
 use serde_json::{Value, json};
@@ -44,13 +44,12 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
             .with_details("name the interface of a container: podman run --network NETWORK:interface_name=net0"));
     }
 
-    let has_subnet = |v6: bool| network.subnets.iter().flatten().any(|entry| entry.subnet.addr().is_ipv6() == v6);
     let choices = Choices {
         driver: driver.with_mode(&options)?,
         internal: network.internal,
-        dhcp: network.ipam_driver() == Some("dhcp"),
+        dhcp: network.ipam_driver() == IpamDriver::Dhcp,
         other_ipam: None,
-        families: [has_subnet(false), network.ipv6_enabled || has_subnet(true)],
+        families: network.families().or(Families::of_subnets(&network.to_new_network(driver).subnets)),
     };
     let defaults = Defaults::add(&choices, &mut options, Defaults::for_network(runtime, &network.name, driver)?);
     document["options"] = json!(options);
@@ -76,15 +75,13 @@ fn complete(
     }
 
     let has_subnets = network.ipv6_enabled || network.subnets.iter().flatten().next().is_some();
-    if ipam_driver == Some("dhcp") && has_subnets {
+    if ipam_driver == IpamDriver::Dhcp && has_subnets {
         return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only")
             .with_details("leave out --subnet and --ipv6")
             .into());
     }
-    if !matches!(ipam_driver, Some("none" | "dhcp")) {
-        let ipv6 = network.ipv6_enabled.then_some(true);
-        let from_options = families(&new.options)?;
-        let families = [from_options[0], ipv6.or(from_options[1])];
+    if !matches!(ipam_driver, IpamDriver::NoAddresses | IpamDriver::Dhcp) {
+        let families = network.families().or(families(&new.options)?);
         if existing.is_none() {
             new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &networks)?;
         } else if network.ipv6_enabled && new.subnets.iter().all(|new| new.subnet.addr().is_ipv4()) {

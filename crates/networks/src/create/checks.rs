@@ -1,7 +1,5 @@
 //! What a new network must not have in common with others, and what its user has not chosen.
 
-use std::net::IpAddr;
-
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
@@ -14,9 +12,9 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
-use crate::new_network::mtu;
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, name_option};
 use crate::new_network::{Driver, NewSubnet, dns_plugin};
+use crate::new_network::{Families, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
 /// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an
@@ -100,10 +98,10 @@ pub fn complete_subnets(
     name: &str,
     driver: Driver,
     mut subnets: Vec<NewSubnet>,
-    families: [Option<bool>; 2],
+    families: Families,
     networks: &[NetworkConfig],
 ) -> Result<Vec<NewSubnet>, NetworkError> {
-    for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| is_switched_off(families, new.subnet.addr())) {
+    for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| families.excludes(new.subnet.addr())) {
         let version = if subnet.addr().is_ipv6() { 6 } else { 4 };
         eprintln!("note: the subnet {subnet} is not used, because IPv{version} is switched off");
     }
@@ -120,30 +118,25 @@ pub fn complete_subnets(
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
 
-    let has = Family::BOTH.map(|family| subnets.iter().any(|new| Family::of(new.subnet.addr()) == family));
-    let wants_v4 = families[0].unwrap_or(families[1] == Some(true) || !has[1]);
-    let wants_v6 = families[1].unwrap_or(has[1]);
+    let with_subnet = Families::of_subnets(&subnets);
+    let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || with_subnet.v6.is_none());
+    let wants_v6 = families.v6.unwrap_or(with_subnet.v6.is_some());
     if !wants_v4 && !wants_v6 {
         let error = Error::config("the network would have neither IPv4 nor IPv6 addresses")
             .with_details("leave out --ipv4=false and com.docker.network.enable_ipv4=false, or add --ipv6");
         return Err(NetworkError::of_options(&[ENABLE_IPV4, ENABLE_IPV6], error));
     }
 
-    if wants_v4 && !has[0] {
+    if wants_v4 && with_subnet.v4.is_none() {
         let subnet = free_ipv4_subnet(name, driver, &used)?;
         subnets.insert(0, subnet.into());
     }
-    if wants_v6 && !has[1] {
+    if wants_v6 && with_subnet.v6.is_none() {
         let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
     Ok(subnets)
-}
-
-/// Whether the user does not want the family of an address. `families` are those of [`complete_subnets`].
-pub(crate) fn is_switched_off(families: [Option<bool>; 2], address: IpAddr) -> bool {
-    families[Family::of(address) as usize] == Some(false)
 }
 
 fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {

@@ -11,7 +11,7 @@ use crate::cluster::definitions;
 use crate::create::settings::{CreateSettings, FILE};
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
-use crate::new_network::{Driver, complete_default_routes, may_differ_between_hosts};
+use crate::new_network::{Driver, Families, complete_default_routes, may_differ_between_hosts};
 use crate::store;
 
 type OptionValues = BTreeMap<String, String>;
@@ -27,8 +27,8 @@ pub struct Choices {
     pub dhcp: bool,
     /// The configuration of another IPAM plugin than `host-local` and `dhcp`.
     pub other_ipam: Option<Value>,
-    /// Whether the user has said if the network has IPv4, and IPv6: by a flag or by a subnet.
-    pub families: [bool; 2],
+    /// What the user has said about IPv4 and IPv6, by a flag or by a subnet.
+    pub families: Families,
 }
 
 /// Whether a network with these choices and options can have an option.
@@ -59,7 +59,7 @@ impl Choices {
 
     /// Whether an option can still decide if the network has addresses of a family.
     fn leaves_open(&self, family: Family) -> bool {
-        !self.dhcp && self.other_ipam.is_none() && !self.families[family as usize]
+        !self.dhcp && self.other_ipam.is_none() && self.families.get(family).is_none()
     }
 
     /// Whether the configuration of the IPAM plugin says what the default route is.

@@ -6,11 +6,9 @@ mod pool;
 pub mod remote_overlays;
 pub mod settings;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cni::{Code, Error};
-use ipnet::IpNet;
 use libcni::configuration::{NetworkConfig, PREDEFINED, find_exact_network};
 use libcni::metadata::{CNM, CREATED_BY, IPAM_OPTIONS};
 use libcni::runtime::Runtime;
@@ -20,60 +18,61 @@ use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
-use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns, is_switched_off};
+use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
 use crate::new_network::options::{families, json_or_text, name_option};
-use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes, mtu};
+use crate::new_network::{Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route, add_routes, mtu};
 use crate::{ingress, store};
 
-/// The options of `docker network create` and `podman network create`.
-#[derive(Debug, Clone)]
-#[expect(missing_docs, reason = "each field is the flag of the same name")]
+/// The flags of `cnm network create` that a [`NewNetwork`] does not contain.
+#[derive(Debug, Clone, Default)]
 pub struct CreateOptions {
-    pub name: String,
-    pub driver: Driver,
-    pub subnet: Vec<IpNet>,
+    /// `--gateway`. Each address belongs to the subnet that contains it.
     pub gateway: Vec<IpAddr>,
+    /// `--ip-range`: the first and the last address of each range.
     pub ip_range: Vec<(IpAddr, IpAddr)>,
+    /// `--aux-address`: the names and addresses of other machines in the subnets.
     pub aux_address: Vec<(String, IpAddr)>,
-    pub ipv4: Option<bool>,
-    pub ipv6: Option<bool>,
-    pub internal: bool,
-    pub label: Vec<(String, String)>,
-    pub opt: Vec<(String, String)>,
+    /// `--ipv4` and `--ipv6`.
+    pub families: Families,
+    /// `--route`.
     pub route: Vec<Route>,
+    /// `--interface-name`: the bridge, or the parent of macvlans and ipvlans.
     pub interface_name: Option<String>,
-    pub disable_dns: bool,
-    pub dns: Vec<IpAddr>,
+    /// `--ignore`: if the network exists already, return it instead of an error.
     pub ignore: bool,
-    pub ipam_driver: String,
+    /// `--ipam-driver`.
+    pub ipam_driver: IpamDriver,
+    /// `--ipam-opt`.
     pub ipam_opt: Vec<(String, String)>,
+    /// `--scope`.
     pub scope: Option<String>,
 }
 
-/// Creates a network.
+/// Creates a network. Adds default options, free subnets, and the settings that an overlay has on other hosts.
 ///
 /// # Errors
 /// If the name or a subnet is used, or the network is not valid. Then nothing has changed.
-pub fn create(runtime: &Runtime, flags: &CreateOptions) -> Result<NetworkConfig, Error> {
-    let interface_option = flags.driver.interface_option();
-    let interface = flags.interface_name.iter().map(|name| (interface_option.to_owned(), name.clone()));
-    let mut options = flags.opt.iter().cloned().chain(interface).collect();
-    let defaults = Defaults::for_network(runtime, &flags.name, flags.driver)?;
-    let defaults = Defaults::add(&choices(flags, &options)?, &mut options, defaults);
-    create_with_options(runtime, flags, options, &defaults).map_err(|error| defaults.explain(error))
+pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> Result<NetworkConfig, Error> {
+    if let Some(interface) = &flags.interface_name {
+        new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
+    }
+    let defaults = Defaults::for_network(runtime, &new.name, new.driver)?;
+    let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, defaults);
+    create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
-/// Creates a network whose driver has these `options`. Some of them are `defaults`.
-fn create_with_options(
+/// Creates a network whose options include the `defaults` already.
+fn create_with_defaults(
     runtime: &Runtime,
+    mut new: NewNetwork,
     flags: &CreateOptions,
-    options: BTreeMap<String, String>,
     defaults: &Defaults,
 ) -> Result<NetworkConfig, NetworkError> {
-    let name = &flags.name;
-    let driver = flags.driver.with_mode(&options)?;
+    new.driver = new.driver.with_mode(&new.options)?;
+    let driver = new.driver;
+    let name = &new.name;
     cni::validate_network_name(name)?;
     if flags.scope.as_ref().is_some_and(|scope| scope != "local") && driver != Driver::Overlay {
         let error = Error::config(format!("--scope: networks of the driver {} are on one host", driver.name()));
@@ -83,7 +82,7 @@ fn create_with_options(
     // Another `create` must not choose the same name or subnet.
     let _lock = runtime.lock_configurations()?;
     let mut networks = store::networks(runtime)?;
-    if name == default_bridge::NAME && !flags.subnet.is_empty() && !flags.ignore && driver == Driver::Bridge {
+    if name == default_bridge::NAME && !new.subnets.is_empty() && !flags.ignore && driver == Driver::Bridge {
         networks.retain(|network| !default_bridge::is_replaceable(network));
     }
     match find_exact_network(&networks, name) {
@@ -104,7 +103,7 @@ fn create_with_options(
         return Err(error.with_details("choose another name").into());
     }
 
-    let conflist = build_conflist(runtime, flags, driver, options, &networks)?;
+    let conflist = build_conflist(runtime, &new, flags, &networks)?;
     let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
     check_bursts(&network)?;
 
@@ -117,7 +116,7 @@ fn create_with_options(
 
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(&network)?;
-    check_host(runtime, flags, &network, defaults)?;
+    check_host(runtime, flags, driver, &network, defaults)?;
 
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
@@ -136,30 +135,25 @@ fn create_with_options(
 /// The configuration of a new network, whose subnets are not those of the other `networks`.
 fn build_conflist(
     runtime: &Runtime,
+    requested: &NewNetwork,
     flags: &CreateOptions,
-    driver: Driver,
-    options: BTreeMap<String, String>,
     networks: &[NetworkConfig],
 ) -> Result<Value, NetworkError> {
-    let mut new = NewNetwork {
-        name: flags.name.clone(),
-        driver,
-        subnets: flags.subnet.iter().copied().map(NewSubnet::from).collect(),
-        dhcp: flags.ipam_driver == "dhcp",
-        internal: flags.internal,
-        dns_servers: flags.dns.clone(),
-        dns: !flags.disable_dns && has_dns(runtime),
-        options,
-        labels: flags.label.iter().cloned().collect(),
-    };
+    let mut new = requested.clone();
+    new.dns = requested.dns && has_dns(runtime);
     definitions::inherit_options(&mut new);
-    if new.internal && !flags.internal {
+    if new.internal && !requested.internal {
         eprintln!("note: {} is created with --internal, as on the other hosts", new.name);
     }
-    let from_options = families(&new.options)?;
-    let families = [flags.ipv4.or(from_options[0]), flags.ipv6.or(from_options[1])];
-    let flags = &without_unused_addresses(flags, families);
-    new.subnets = choose_subnets(runtime, flags, &new, families, networks)?;
+    let families = flags.families.or(families(&new.options)?);
+    let flags = &without_unused_addresses(flags, &requested.subnets, families);
+    if flags.ipam_driver == IpamDriver::HostLocal {
+        new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, networks)?;
+        assign_gateways_and_ranges(flags, &mut new.subnets)?;
+    } else {
+        refuse_address_flags(requested, flags, families)?;
+        new.subnets.clear();
+    }
 
     let mut conflist = new.conflist_with_ipam(other_ipam(flags))?;
     if !flags.aux_address.is_empty() {
@@ -179,11 +173,12 @@ fn build_conflist(
 fn check_host(
     runtime: &Runtime,
     flags: &CreateOptions,
+    driver: Driver,
     network: &NetworkConfig,
     defaults: &Defaults,
 ) -> Result<(), NetworkError> {
     let name = &network.name;
-    let interface_option = flags.interface_name.as_ref().map(|_| flags.driver.interface_option());
+    let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
     match checked.map_err(|error| name_option(error, &network.metadata.options, interface_option)) {
         Err(error) if is_invalid_configuration(&error.error) => return Err(error),
@@ -200,24 +195,23 @@ fn check_host(
     Ok(())
 }
 
-/// What the command line says about the network. `options` are those of the driver.
-fn choices(flags: &CreateOptions, options: &BTreeMap<String, String>) -> Result<Choices, Error> {
-    let has_subnet = |v6: bool| flags.subnet.iter().any(|subnet| subnet.addr().is_ipv6() == v6);
+/// Returns the user's choices that decide which default options the network can have.
+fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
     Ok(Choices {
-        driver: flags.driver.with_mode(options)?,
-        internal: flags.internal,
-        dhcp: flags.ipam_driver == "dhcp",
+        driver: new.driver.with_mode(&new.options)?,
+        internal: new.internal,
+        dhcp: new.dhcp,
         other_ipam: other_ipam(flags),
-        families: [flags.ipv4.is_some() || has_subnet(false), flags.ipv6.is_some() || has_subnet(true)],
+        families: flags.families.or(Families::of_subnets(&new.subnets)),
     })
 }
 
 /// The configuration of an IPAM plugin whose addresses `cnm` does not describe. `None` for `host-local` and `dhcp`.
 fn other_ipam(flags: &CreateOptions) -> Option<Value> {
-    let kind = flags.ipam_driver.as_str();
+    let IpamDriver::Plugin(kind) = &flags.ipam_driver else { return None };
     let mut ipam = json!({"type": kind});
     flags.ipam_opt.iter().for_each(|(key, value)| ipam[key] = json_or_text(value));
-    (!matches!(kind, "default" | "host-local" | "none" | "dhcp")).then_some(ipam)
+    Some(ipam)
 }
 
 /// Adds the keys of `--ipam-opt`.
@@ -238,10 +232,9 @@ fn add_ipam_options(conflist: &mut Value, flags: &CreateOptions) -> Result<(), E
 }
 
 /// The flags without the addresses in subnets of a family that is switched off.
-fn without_unused_addresses(flags: &CreateOptions, families: [Option<bool>; 2]) -> CreateOptions {
-    let is_used = |address: &IpAddr| {
-        !is_switched_off(families, *address) || flags.subnet.iter().all(|subnet| !subnet.contains(address))
-    };
+fn without_unused_addresses(flags: &CreateOptions, subnets: &[NewSubnet], families: Families) -> CreateOptions {
+    let is_used =
+        |address: &IpAddr| !families.excludes(*address) || subnets.iter().all(|new| !new.subnet.contains(address));
     let mut flags = flags.clone();
     flags.gateway.retain(is_used);
     flags.ip_range.retain(|(first, _)| is_used(first));
@@ -249,41 +242,26 @@ fn without_unused_addresses(flags: &CreateOptions, families: [Option<bool>; 2]) 
     flags
 }
 
-/// Adds the gateways and ranges of the command line to the subnets, and a free subnet for each family that has none.
-fn choose_subnets(
-    runtime: &Runtime,
-    flags: &CreateOptions,
-    new: &NewNetwork,
-    families: [Option<bool>; 2],
-    networks: &[NetworkConfig],
-) -> Result<Vec<NewSubnet>, NetworkError> {
-    let [ipv4, ipv6] = families;
-    if flags.ipam_driver == "none" {
-        return Ok(Vec::new());
+/// Fails if the user has chosen addresses, although the DHCP server or another IPAM plugin chooses them.
+fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Families) -> Result<(), Error> {
+    let has_addresses = !new.subnets.is_empty() || !flags.gateway.is_empty() || !flags.ip_range.is_empty();
+    let changes_families = families.v6 == Some(true) || families.v4 == Some(false);
+    if !has_addresses && !changes_families {
+        return Ok(());
     }
 
-    let has_addresses = !flags.subnet.is_empty() || !flags.gateway.is_empty() || !flags.ip_range.is_empty();
-    if other_ipam(flags).is_some() {
-        let kind = &flags.ipam_driver;
-        if has_addresses || ipv6 == Some(true) || ipv4 == Some(false) {
-            return Err(Error::config(format!("--ipam-driver {kind}: this plugin has its own keys for addresses"))
-                .with_details("use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6")
-                .into());
+    match &flags.ipam_driver {
+        IpamDriver::HostLocal | IpamDriver::NoAddresses => Ok(()),
+        IpamDriver::Dhcp => {
+            let msg = "--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only";
+            Err(Error::config(msg).with_details("leave out --subnet, --gateway, --ip-range, --ipv4 and --ipv6"))
         }
-        return Ok(Vec::new());
-    }
-    if flags.ipam_driver == "dhcp" {
-        if has_addresses || ipv6 == Some(true) || ipv4 == Some(false) {
-            return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only")
-                .with_details("leave out --subnet, --gateway, --ip-range, --ipv4 and --ipv6")
-                .into());
+        IpamDriver::Plugin(name) => {
+            let msg = format!("--ipam-driver {name}: this plugin has its own keys for addresses");
+            let advice = "use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6";
+            Err(Error::config(msg).with_details(advice))
         }
-        return Ok(Vec::new());
     }
-
-    let mut subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks)?;
-    assign_gateways_and_ranges(flags, &mut subnets)?;
-    Ok(subnets)
 }
 
 /// Assigns each gateway and range of the command line to the subnet that contains it.

@@ -5,10 +5,11 @@ use cni::Error;
 use libcni::configuration::{NetworkConfig, find_network};
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
+use model::Family;
 
 use crate::cluster::definitions;
 use crate::create::{CreateOptions, create};
-use crate::new_network::{Driver, NewNetwork};
+use crate::new_network::{Families, NewNetwork};
 use crate::store;
 
 /// The overlays of other hosts that are not among the `local` networks. None without root, or without the agent.
@@ -82,27 +83,11 @@ pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), 
     let Some(network) = find(runtime, argument) else { return Ok(()) };
     let new = describe(&network.name)?;
     let flags = CreateOptions {
-        name: new.name,
-        driver: Driver::Overlay,
-        subnet: new.subnets.iter().map(|new| new.subnet).collect(),
-        gateway: Vec::new(),
-        ip_range: Vec::new(),
-        aux_address: Vec::new(),
-        ipv4: Some(new.subnets.iter().any(|new| new.subnet.addr().is_ipv4())),
-        ipv6: Some(new.subnets.iter().any(|new| new.subnet.addr().is_ipv6())),
-        internal: new.internal,
-        label: new.labels.into_iter().collect(),
-        opt: new.options.into_iter().collect(),
-        route: Vec::new(),
-        interface_name: None,
-        disable_dns: !new.dns,
-        dns: new.dns_servers,
+        families: Families { v4: Some(new.has_family(Family::V4)), v6: Some(new.has_family(Family::V6)) },
         // Another container may be connected at the same time.
         ignore: true,
-        ipam_driver: "default".into(),
-        ipam_opt: Vec::new(),
-        scope: None,
+        ..CreateOptions::default()
     };
-    let created = create(runtime, &flags).map(drop);
+    let created = create(runtime, new, &flags).map(drop);
     created.map_err(|error| error.context(format!("cannot create the network {} of other hosts here", network.name)))
 }

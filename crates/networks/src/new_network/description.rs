@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use model::Family;
 
 use super::driver::Driver;
 
@@ -45,4 +46,43 @@ pub struct NewNetwork {
     pub options: BTreeMap<String, String>,
     /// Labels for filters.
     pub labels: BTreeMap<String, String>,
+}
+
+/// Whether the user wants IPv4 and IPv6 in a new network. `None` means that the subnets decide.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Families {
+    /// `--ipv4`.
+    pub v4: Option<bool>,
+    /// `--ipv6`.
+    pub v6: Option<bool>,
+}
+
+impl Families {
+    /// Returns `Some(true)` for each family that has a subnet, and leaves the other family open.
+    pub fn of_subnets(subnets: &[NewSubnet]) -> Self {
+        let mut families = Self::default();
+        for new in subnets {
+            match new.subnet {
+                IpNet::V4(_) => families.v4 = Some(true),
+                IpNet::V6(_) => families.v6 = Some(true),
+            }
+        }
+        families
+    }
+
+    /// Fills the open choices from `fallback`.
+    #[must_use]
+    pub fn or(self, fallback: Self) -> Self {
+        Self { v4: self.v4.or(fallback.v4), v6: self.v6.or(fallback.v6) }
+    }
+
+    /// The choice for one family.
+    pub(crate) const fn get(self, family: Family) -> Option<bool> {
+        if family.is_v6() { self.v6 } else { self.v4 }
+    }
+
+    /// Whether the user has switched off the family of an address.
+    pub(crate) fn excludes(self, address: IpAddr) -> bool {
+        self.get(Family::of(address)) == Some(false)
+    }
 }

@@ -89,6 +89,32 @@ impl Driver {
     }
 }
 
+/// The value of `--ipam-driver`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum IpamDriver {
+    /// `host-local` assigns addresses from the network's subnets. Docker calls this driver `default`.
+    #[default]
+    HostLocal,
+    /// `none`: containers get no addresses.
+    NoAddresses,
+    /// A DHCP server of the LAN assigns the addresses.
+    Dhcp,
+    /// Any other IPAM plugin, which `--ipam-opt` configures.
+    Plugin(String),
+}
+
+impl IpamDriver {
+    /// Returns the driver with this name, without checking that its plugin is installed.
+    pub fn from_name(name: &str) -> Self {
+        match name {
+            "default" | "host-local" => Self::HostLocal,
+            "none" => Self::NoAddresses,
+            "dhcp" => Self::Dhcp,
+            _ => Self::Plugin(name.to_owned()),
+        }
+    }
+}
+
 /// Parses the name of a network driver: one of Docker's, or an installed CNI plugin.
 pub fn parse_driver(text: &str) -> Result<Driver, String> {
     if let Some(driver) = Driver::ALL.into_iter().find(|driver| driver.name() == text) {

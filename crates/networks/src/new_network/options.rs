@@ -11,6 +11,7 @@ use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};
 use self::Setting::{
     Bits, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, Of, ReadByCnm, Text, Unsupported,
 };
+use super::description::Families;
 use super::driver::Driver;
 use crate::new_network::error::NetworkError;
 use crate::text::misspelling::most_similar;
@@ -207,12 +208,12 @@ impl Driver {
 ///
 /// # Errors
 /// If a value is not `true` or `false`.
-pub fn families(options: &BTreeMap<String, String>) -> Result<[Option<bool>; 2], NetworkError> {
+pub fn families(options: &BTreeMap<String, String>) -> Result<Families, NetworkError> {
     let read = |name: &str| {
         let value = options.get(name).map(|value| flag(value)).transpose();
         value.map_err(|error| NetworkError::of_options(&[name], error.context(format!("option {name}"))))
     };
-    Ok([read(ENABLE_IPV4)?, read(ENABLE_IPV6)?])
+    Ok(Families { v4: read(ENABLE_IPV4)?, v6: read(ENABLE_IPV6)? })
 }
 
 /// All names of the option that has this one. `None` if the driver has no such option.

@@ -161,7 +161,7 @@ fn default_options_do_not_replace_those_of_the_user() {
     ] {
         let mut options = chosen;
         let choices =
-            defaults::Choices { driver, internal: false, dhcp: false, other_ipam: None, families: [false; 2] };
+            defaults::Choices { driver, internal: false, dhcp: false, other_ipam: None, families: Families::default() };
         defaults::Defaults::add(&choices, &mut options, defaults());
         assert_eq!(options, expected, "{driver:?}");
     }

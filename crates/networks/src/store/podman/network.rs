@@ -11,8 +11,8 @@ use model::interface::first_address;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::new_network::mtu;
 use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
+use crate::new_network::{Families, IpamDriver, mtu};
 
 /// The metric of routes in podman's own bridge networks.
 const METRIC: u32 = 100;
@@ -101,8 +101,14 @@ pub fn find_driver(name: &str) -> Option<Driver> {
 
 impl PodmanNetwork {
     /// The value of podman's option `--ipam-driver`.
-    pub fn ipam_driver(&self) -> Option<&str> {
-        self.ipam_options.as_ref()?.get(IPAM_DRIVER).map(String::as_str)
+    pub fn ipam_driver(&self) -> IpamDriver {
+        let name = self.ipam_options.as_ref().and_then(|options| options.get(IPAM_DRIVER));
+        name.map(|name| IpamDriver::from_name(name)).unwrap_or_default()
+    }
+
+    /// The families that podman's flags ask for. podman has `--ipv6`, but cannot switch a family off.
+    pub fn families(&self) -> Families {
+        Families { v4: None, v6: self.ipv6_enabled.then_some(true) }
     }
 
     /// Converts the network to the description that `cnm network create` uses.
@@ -115,7 +121,7 @@ impl PodmanNetwork {
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
         // Networks with subnets have this value, too, so that podman does not choose the addresses.
-        let wants_dhcp = self.ipam_driver() == Some("dhcp");
+        let wants_dhcp = self.ipam_driver() == IpamDriver::Dhcp;
         NewNetwork {
             name: self.name.clone(),
             driver,
