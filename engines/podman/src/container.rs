@@ -153,7 +153,7 @@ fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachme
         container_id: container_id.clone(),
         ifname: options.interface_name.clone(),
         netns: netns.to_owned(),
-        config: configuration(driver, network)?.to_string().into_bytes(),
+        config: configuration(driver, network)?.to_bytes(),
         // podman 4 passes the container's name in the same way.
         args: vec![("IgnoreUnknown".into(), "1".into()), (POD_NAME.into(), container_name.clone())],
         capabilities: capabilities(request),

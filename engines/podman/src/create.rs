@@ -9,11 +9,12 @@ use networks::create::checks::{check_bridge, check_bursts, check_configuration, 
 use networks::create::defaults::{Choices, Defaults};
 use networks::engines::multi_engine;
 use networks::new_network::error::NetworkError;
-use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewSubnet, families, mtu};
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, families};
 use networks::store;
-use networks::store::podman::{IPAM_DRIVER, PodmanNetwork};
-use serde_json::{Value, json};
+use networks::store::podman::PodmanNetwork;
+use serde_json::Value;
 
+use crate::document::NetworkDocument;
 use crate::rootless::check_driver;
 
 /// The label of networks that docker compose creates. podman's interface for Docker always says that other drivers than
@@ -27,13 +28,14 @@ const OPTION: &str = "cnm.";
 ///
 /// # Errors
 /// If the network is not valid, its subnet is used, or a plugin is missing.
-pub(crate) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> Result<Value, Error> {
+pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
     check_driver(driver)?;
-    let mut network: PodmanNetwork = serde_json::from_value(document.clone())
+    let mut network: PodmanNetwork = serde_json::from_value(request.clone())
         .map_err(|error| Error::config(format!("podman's description of the network: {error}")))?;
+    let mut document = NetworkDocument::new(request);
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION) {
-            document["options"][option] = json!(value);
+            document.set_option(option, value);
             network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
         }
     }
@@ -52,7 +54,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, mut document: Value) -> 
         families: network.families().or(Families::of_subnets(&network.to_new_network(driver).subnets)),
     };
     let defaults = Defaults::add(&choices, &mut options, Defaults::for_network(runtime, &network.name, driver)?);
-    document["options"] = json!(options);
+    document.set_options(&options);
     network.options = Some(options);
     complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
 }
@@ -62,16 +64,15 @@ fn complete(
     runtime: &Runtime,
     driver: Driver,
     network: &PodmanNetwork,
-    mut document: Value,
+    mut document: NetworkDocument,
 ) -> Result<Value, NetworkError> {
     let ipam_driver = network.ipam_driver();
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let chosen = new.options.clone();
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
-    document["internal"] = json!(new.internal);
     for (name, value) in new.options.iter().filter(|(name, _)| !chosen.contains_key(*name)) {
-        document["options"][name] = json!(value);
+        document.set_option(name, value);
     }
 
     let has_subnets = network.ipv6_enabled || network.subnets.iter().flatten().next().is_some();
@@ -89,48 +90,33 @@ fn complete(
                 .with_details("to join it, leave out --ipv6; otherwise choose another name")
                 .into());
         }
-        document["subnets"] = new.subnets.iter().map(subnet_json).collect();
-        // With this value podman does not choose addresses. host-local does, so that networks of several hosts and of
-        // other runtimes have no address twice.
-        document["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
+        document.set_subnets(&new.subnets);
     }
 
     let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE);
     new.dns = wants_dns && has_dns(runtime);
-    document["dns_enabled"] = json!(new.dns);
+    document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
         // Rootless podman has another way out than this process, so the first container's `setup` chooses the value.
-        document["options"]["mtu"] = json!("0");
+        document.set_option("mtu", "0");
     }
 
     networks::create::checks::check_name_length(&new.name)?;
     let mut conflist = new.conflist()?;
     network.add_routes(driver, &mut conflist)?;
-    mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    conflist.choose_missing_mtu();
 
-    let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+    let network = conflist.to_network(&runtime.config_dir)?;
     check_bursts(&network)?;
     let network =
         NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() }, ..network };
     if let Some(existing) = existing {
         multi_engine::check_same(&network, existing)?;
-        return Ok(document);
+        return Ok(document.into_json());
     }
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(&network)?;
     check_configuration(runtime, &network)?;
     definitions::define(&network);
-    Ok(document)
-}
-
-/// Converts a subnet to podman's JSON.
-fn subnet_json(new: &NewSubnet) -> Value {
-    let mut subnet = json!({"subnet": new.subnet});
-    if let Some(gateway) = new.gateway {
-        subnet["gateway"] = json!(gateway);
-    }
-    if let Some((start, end)) = new.range {
-        subnet["lease_range"] = json!({"start_ip": start, "end_ip": end});
-    }
-    subnet
+    Ok(document.into_json())
 }

@@ -6,6 +6,7 @@
 
 mod container;
 mod create;
+mod document;
 mod messages;
 mod rootless;
 mod second_process;

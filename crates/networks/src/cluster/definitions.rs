@@ -12,11 +12,10 @@ use libcni::plugin_kind::PluginKind;
 use libcni::views::OverlaySettings;
 use model::default_host_prefix;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
-use crate::new_network::{Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
+use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::properties::is_internal;
 
 /// The names of the option for the MTU.
@@ -200,7 +199,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
         Origin::Cnm => {}
     }
 
-    let conflist: Value = serde_json::from_slice(&network.bytes).ok()?;
+    let conflist = Conflist::of(network).ok()?;
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
@@ -211,7 +210,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
     let copy =
         to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
-    (copy["plugins"] == conflist["plugins"] && !has_own_address).then_some(creator)
+    (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }
 
 /// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.

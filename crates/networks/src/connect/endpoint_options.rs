@@ -7,6 +7,7 @@ use libcni::runtime::Runtime;
 use model::Mac;
 use serde_json::{Map, Value, json};
 
+use crate::new_network::{Conflist, EndpointSettings};
 use crate::privileges::quote;
 use crate::properties::has_family;
 use crate::text::misspelling::most_similar;
@@ -107,16 +108,12 @@ impl DriverOptions {
         }
         self.check_ipv6(&network)?;
 
-        let mut conflist: Value =
-            serde_json::from_slice(&network.bytes).map_err(|error| Error::internal(error.to_string()))?;
-        if !self.sysctls.is_empty() {
-            add_sysctls(&mut conflist["plugins"], &self.sysctls);
-            conflist["args"][ENDPOINT_SYSCTLS] = json!(self.sysctls);
-        }
+        let mut conflist = Conflist::of(&network)?;
+        conflist.add_endpoint_sysctls(&self.sysctls);
         if let Some(priority) = gw_priority {
-            conflist["args"][GATEWAY_PRIORITY] = json!(priority);
+            conflist.set_gateway_priority(priority);
         }
-        let changed = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+        let changed = conflist.to_network(&runtime.config_dir)?;
         Ok(NetworkConfig { file: network.file, ..changed })
     }
 }
@@ -129,36 +126,22 @@ pub fn with_sysctls(runtime: &Runtime, network: NetworkConfig, value: &str) -> R
     DriverOptions::parse(&[(SYSCTLS.to_owned(), value.to_owned())])?.apply(runtime, network, None)
 }
 
-/// Adds sysctls to the plugin `tuning`, which sets them in the container.
-fn add_sysctls(plugins: &mut Value, sysctls: &Map<String, Value>) {
-    let Some(plugins) = plugins.as_array_mut() else { return };
-    if plugins.iter().all(|plugin| plugin["type"] != "tuning") {
-        plugins.push(json!({"type": "tuning"}));
-    }
-    for tuning in plugins.iter_mut().filter(|plugin| plugin["type"] == "tuning") {
-        sysctls.iter().for_each(|(name, value)| tuning["sysctl"][name] = value.clone());
-    }
-}
-
-/// Where the configuration of an attachment has the value of `--gw-priority`.
-const GATEWAY_PRIORITY: &str = "gateway_priority";
-/// Where the configuration of an attachment has the sysctls of `--driver-opt`. Those of `tuning` include the network's.
-const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
-
 /// The value of `--gw-priority` in the saved configuration of an attachment. Without one, it is 0.
 pub(crate) fn gateway_priority(config: &[u8]) -> i64 {
-    let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
-    conflist["args"][GATEWAY_PRIORITY].as_i64().unwrap_or_default()
+    EndpointSettings::read(config).gateway_priority.unwrap_or_default()
 }
 
 /// The options of `cnm connect` that are in the saved configuration of an attachment, each after a space.
 pub(crate) fn saved_options(config: &[u8]) -> String {
-    let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
-    let priority = conflist["args"][GATEWAY_PRIORITY].as_i64().map(|priority| format!(" --gw-priority {priority}"));
-    let sysctls = conflist["args"][ENDPOINT_SYSCTLS].as_object().into_iter().flatten().map(|(name, value)| {
-        format!(" --driver-opt {}", quote(&format!("{SYSCTLS}={name}={}", value.as_str().unwrap_or_default())))
-    });
-    priority.into_iter().chain(sysctls).collect()
+    let settings = EndpointSettings::read(config);
+    let mut options = String::new();
+    if let Some(priority) = settings.gateway_priority {
+        options += &format!(" --gw-priority {priority}");
+    }
+    for (name, value) in settings.sysctls {
+        options += &format!(" --driver-opt {}", quote(&format!("{SYSCTLS}={name}={value}")));
+    }
+    options
 }
 
 #[cfg(test)]
@@ -176,9 +159,12 @@ mod tests {
         let options = parse(&[(SYSCTLS, value), (IFNAME, "net7")]).unwrap();
         assert_eq!(options.ifname.as_deref(), Some("net7"));
         let expected = json!({"net.ipv4.conf.IFNAME.log_martians": "1", "net.ipv4.conf.IFNAME.forwarding": "0"});
-        for mut plugins in [json!([{"type": "bridge"}]), json!([{"type": "bridge"}, {"type": "tuning"}])] {
-            add_sysctls(&mut plugins, &options.sysctls);
-            assert_eq!(plugins, json!([{"type": "bridge"}, {"type": "tuning", "sysctl": expected}]));
+        for plugins in [json!([{"type": "bridge"}]), json!([{"type": "bridge"}, {"type": "tuning"}])] {
+            let list = json!({"name": "web", "plugins": plugins}).to_string();
+            let network = NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap();
+            let mut conflist = Conflist::of(&network).unwrap();
+            conflist.add_endpoint_sysctls(&options.sysctls);
+            assert_eq!(conflist["plugins"], json!([{"type": "bridge"}, {"type": "tuning", "sysctl": expected}]));
         }
     }
 

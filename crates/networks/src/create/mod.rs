@@ -10,9 +10,7 @@ use std::net::IpAddr;
 
 use cni::{Code, Error};
 use libcni::configuration::{NetworkConfig, PREDEFINED, find_exact_network};
-use libcni::metadata::{CNM, CREATED_BY, IPAM_OPTIONS};
 use libcni::runtime::Runtime;
-use serde_json::{Value, json};
 
 use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
@@ -21,8 +19,8 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
-use crate::new_network::options::{families, json_or_text, name_option};
-use crate::new_network::{Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route, add_routes, mtu};
+use crate::new_network::options::{families, name_option};
+use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 use crate::{ingress, store};
 
 /// The flags of `cnm network create` that a [`NewNetwork`] does not contain.
@@ -104,7 +102,7 @@ fn create_with_defaults(
     }
 
     let conflist = build_conflist(runtime, &new, flags, &networks)?;
-    let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir)?;
+    let network = conflist.to_network(&runtime.config_dir)?;
     check_bursts(&network)?;
 
     let file = runtime.config_dir.join(format!("zz-{name}.conflist"));
@@ -138,7 +136,7 @@ fn build_conflist(
     requested: &NewNetwork,
     flags: &CreateOptions,
     networks: &[NetworkConfig],
-) -> Result<Value, NetworkError> {
+) -> Result<Conflist, NetworkError> {
     let mut new = requested.clone();
     new.dns = requested.dns && has_dns(runtime);
     definitions::inherit_options(&mut new);
@@ -155,17 +153,15 @@ fn build_conflist(
         new.subnets.clear();
     }
 
-    let mut conflist = new.conflist_with_ipam(other_ipam(flags))?;
+    let mut conflist = new.conflist_with_ipam(flags.ipam_driver.plugin_conf(&flags.ipam_opt))?;
     if !flags.aux_address.is_empty() {
-        new.exclude_addresses(&mut conflist["plugins"][0]["ipam"], &flags.aux_address)?;
+        new.exclude_addresses(&mut conflist, &flags.aux_address)?;
     }
-    add_ipam_options(&mut conflist, flags)?;
-    add_routes(&mut conflist, &flags.route)?;
-    mtu::choose(&mut conflist["plugins"][0], &Value::Null);
+    conflist.add_ipam_options(&flags.ipam_driver, &flags.ipam_opt)?;
+    conflist.add_routes(&flags.route)?;
+    conflist.choose_missing_mtu();
 
-    conflist[CREATED_BY] = json!(CNM);
-    // Without it, CRI-O disconnects the containers of all other runtimes when it starts.
-    conflist["disableGC"] = json!(true);
+    conflist.mark_created_by_cnm();
     Ok(conflist)
 }
 
@@ -201,34 +197,9 @@ fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
         driver: new.driver.with_mode(&new.options)?,
         internal: new.internal,
         dhcp: new.dhcp,
-        other_ipam: other_ipam(flags),
+        other_ipam: flags.ipam_driver.plugin_conf(&flags.ipam_opt),
         families: flags.families.or(Families::of_subnets(&new.subnets)),
     })
-}
-
-/// The configuration of an IPAM plugin whose addresses `cnm` does not describe. `None` for `host-local` and `dhcp`.
-fn other_ipam(flags: &CreateOptions) -> Option<Value> {
-    let IpamDriver::Plugin(kind) = &flags.ipam_driver else { return None };
-    let mut ipam = json!({"type": kind});
-    flags.ipam_opt.iter().for_each(|(key, value)| ipam[key] = json_or_text(value));
-    Some(ipam)
-}
-
-/// Adds the keys of `--ipam-opt`.
-fn add_ipam_options(conflist: &mut Value, flags: &CreateOptions) -> Result<(), Error> {
-    if conflist["plugins"][0]["ipam"].is_null() && !flags.ipam_opt.is_empty() {
-        return Err(Error::config("--ipam-opt: containers of this network have no addresses")
-            .with_details("leave out --ipam-opt, or --ipam-driver none"));
-    }
-    // The configuration of another plugin has them already, and default routes among them.
-    let is_added = other_ipam(flags).is_some();
-    for (key, value) in &flags.ipam_opt {
-        conflist["args"][IPAM_OPTIONS][key] = json!(value);
-        if !is_added {
-            conflist["plugins"][0]["ipam"][key] = json_or_text(value);
-        }
-    }
-    Ok(())
 }
 
 /// The flags without the addresses in subnets of a family that is switched off.

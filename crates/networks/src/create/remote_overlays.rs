@@ -18,7 +18,7 @@ pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
     let describe = |network: &OverlayDefinition| {
         let conflist = definitions::to_new_network(network).conflist().ok()?;
-        NetworkConfig::from_saved(conflist.to_string().as_bytes(), &runtime.config_dir).ok()
+        conflist.to_network(&runtime.config_dir).ok()
     };
     missing.filter_map(describe).collect()
 }

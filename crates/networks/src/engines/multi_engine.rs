@@ -9,14 +9,11 @@ use libcni::metadata::Origin;
 use libcni::published_ports;
 use libcni::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::cluster::definitions::{self, definition};
-use crate::new_network::{Driver, NewNetwork};
+use crate::new_network::{Conflist, Driver, NewNetwork};
 use crate::store;
-
-/// The keys of `vxlan-overlay` that concern only single containers, so each program may have its own values.
-const OWN_KEYS: [&str; 2] = ["capabilities", "dns"];
 
 /// All networks, and the further descriptions of shared overlays.
 ///
@@ -78,17 +75,8 @@ pub fn inherit_options<'a>(
 /// # Errors
 /// If not. The error names the first difference.
 pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
-    let [here, there] = [new, existing].map(|network| {
-        let conflist: Value = serde_json::from_slice(&network.bytes).unwrap_or_default();
-        let mut keys = conflist["plugins"][network.main_plugin_index()].as_object().cloned().unwrap_or_default();
-        keys.retain(|key, _| !OWN_KEYS.contains(&key.as_str()));
-        keys.extend(keys.clone().get("ipam").map(|ipam| ("ranges".to_owned(), ipam["ranges"].clone())));
-        keys.remove("ipam");
-        if let Some(value) = published_ports::setting_of(network) {
-            keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
-        }
-        keys
-    });
+    let here = network_wide_keys(new)?;
+    let there = network_wide_keys(existing)?;
     let settings = definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
     let difference = settings.or_else(|| {
         let key = here.keys().chain(there.keys()).find(|key| here.get(*key) != there.get(*key))?;
@@ -99,6 +87,15 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
     let Some((setting, here, there)) = difference else { return Ok(()) };
     Err(Error::config(format!("network {} exists already, and its {setting} is {there}, not {here}", new.name))
         .with_details("to join it, use the same values; otherwise choose another name"))
+}
+
+/// Returns the keys on which all engines must agree, because the keys affect the containers of each engine.
+fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Error> {
+    let mut keys = Conflist::of(network)?.network_wide_keys();
+    if let Some(value) = published_ports::setting_of(network) {
+        keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
+    }
+    Ok(keys)
 }
 
 fn is_same(first: &NetworkConfig, second: &NetworkConfig) -> bool {

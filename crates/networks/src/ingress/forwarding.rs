@@ -4,16 +4,15 @@
 //! time. The kernel reads only the sysctl `forwarding` of each link, so cnm sets those. IPv6 needs the sysctl of the
 //! whole host, so there cnm waits while Docker starts.
 
-use cni::json::Json;
 use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use model::errno::ENOENT;
 use model::{Kernel, Netns};
-use serde_json::{Value, json};
 use system::docker_start::must_delay_ipv6_forwarding;
 
+use crate::new_network::Conflist;
 use crate::properties::{has_family, is_internal};
 
 /// Fails if the network would enable IPv6 forwarding while Docker starts. `cnm-ingress.service` and the watcher try
@@ -29,13 +28,9 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
 
 /// A copy of an overlay's configuration with which `vxlan-overlay` does not set `net.ipv4.ip_forward`.
 pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> Result<NetworkConfig, Error> {
-    let mut document = json!(Json::parse(&network.bytes)?);
-    let path = format!("/plugins/{}", network.main_plugin_index());
-    if let Some(Value::Object(overlay)) = document.pointer_mut(&path) {
-        overlay.insert("runtimeConfig".into(), json!({"skipIpForward": true}));
-    }
-
-    let copy = NetworkConfig::from_saved(document.to_string().as_bytes(), &runtime.config_dir)?;
+    let mut conflist = Conflist::of(network)?;
+    conflist.skip_ip_forward();
+    let copy = conflist.to_network(&runtime.config_dir)?;
     Ok(NetworkConfig { plugins: copy.plugins, bytes: copy.bytes, ..network.clone() })
 }
 

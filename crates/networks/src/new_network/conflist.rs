@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::description::NewNetwork;
+use super::document::Conflist;
 use super::driver::Driver;
 use super::{ipam, options};
 use crate::new_network::error::NetworkError;
@@ -16,7 +17,7 @@ const VERSION: Version = Version::V1_0_0;
 /// The range of VXLAN network identifiers that are derived from names. Users can choose lower ones without a conflict.
 const DERIVED_VNIS: std::ops::Range<u32> = 4096..1 << 24;
 /// The plugin that limits the traffic of containers.
-pub(crate) const BANDWIDTH: &str = "bandwidth";
+const BANDWIDTH: &str = "bandwidth";
 /// The domain of the containers' names, as in podman's networks.
 const DNS_DOMAIN: &str = "dns.podman";
 
@@ -25,7 +26,7 @@ impl NewNetwork {
     ///
     /// # Errors
     /// If the name, an address or an option is invalid, or the driver does not support it.
-    pub fn conflist(&self) -> Result<Value, NetworkError> {
+    pub fn conflist(&self) -> Result<Conflist, NetworkError> {
         self.conflist_with_ipam(None)
     }
 
@@ -34,7 +35,7 @@ impl NewNetwork {
     ///
     /// # Errors
     /// As [`NewNetwork::conflist`].
-    pub(crate) fn conflist_with_ipam(&self, ipam: Option<Value>) -> Result<Value, NetworkError> {
+    pub(crate) fn conflist_with_ipam(&self, ipam: Option<Value>) -> Result<Conflist, NetworkError> {
         cni::validate_network_name(&self.name)?;
         if self.dhcp {
             self.check_dhcp()?;
@@ -80,14 +81,14 @@ impl NewNetwork {
         }
 
         let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
-        Ok(json!({
+        Ok(Conflist::new(json!({
             "cniVersion": VERSION.as_str(),
             "cniVersions": versions,
             "name": self.name,
             // Where podman 4 has labels and options, so it shows them, too.
             "args": {"podman_labels": self.labels, "podman_options": self.options},
             "plugins": plugins,
-        }))
+        })))
     }
 
     /// Checks that other machines can reach the containers, and the containers each other.

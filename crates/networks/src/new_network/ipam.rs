@@ -5,13 +5,15 @@ use std::net::IpAddr;
 use cni::Error;
 use cni::json::{Json, Node};
 use ipnet::IpNet;
+use libcni::metadata::IPAM_OPTIONS;
 use libcni::views::{AUX_ADDRESSES, IpamConf, StaticAddress};
 use model::interface::first_address;
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
 use super::description::{NewNetwork, NewSubnet};
-use super::driver::Driver;
+use super::document::Conflist;
+use super::driver::{Driver, IpamDriver};
 use super::options;
 use super::routes::push;
 use crate::new_network::error::NetworkError;
@@ -153,12 +155,16 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
 }
 
 impl NewNetwork {
-    /// Keeps containers from getting some addresses (`--aux-address`). `ipam` is the configuration of the network's
-    /// IPAM plugin.
+    /// Keeps containers from getting some addresses (`--aux-address`). `conflist` is the network's configuration.
     ///
     /// # Errors
     /// If an address is in no subnet, or a host would have it as the gateway of the containers.
-    pub(crate) fn exclude_addresses(&self, ipam: &mut Value, addresses: &[(String, IpAddr)]) -> Result<(), Error> {
+    pub(crate) fn exclude_addresses(
+        &self,
+        conflist: &mut Conflist,
+        addresses: &[(String, IpAddr)],
+    ) -> Result<(), Error> {
+        let ipam = &mut conflist.main_plugin_mut()["ipam"];
         let host_prefix = options::parse(self.driver, &self.options)?.host_prefix;
         for (name, address) in addresses {
             let refuse = |why: &str, advice: &str| {
@@ -203,5 +209,37 @@ impl NewSubnet {
                 first_address(IpNet::new(address, prefix).ok()?)
             }
         }
+    }
+}
+
+impl IpamDriver {
+    /// Returns the configuration of an [`IpamDriver::Plugin`], which consists of the `options` of `--ipam-opt`.
+    /// `None` for the other drivers, whose configuration cnm generates.
+    pub(crate) fn plugin_conf(&self, options: &[(String, String)]) -> Option<Value> {
+        let Self::Plugin(name) = self else { return None };
+        let mut ipam = json!({"type": name});
+        for (key, value) in options {
+            ipam[key] = options::json_or_text(value);
+        }
+        Some(ipam)
+    }
+}
+
+impl Conflist {
+    /// Adds the `options` of `--ipam-opt`. Fails if there are options, but no IPAM plugin.
+    pub(crate) fn add_ipam_options(&mut self, driver: &IpamDriver, options: &[(String, String)]) -> Result<(), Error> {
+        if !self.has_ipam() && !options.is_empty() {
+            return Err(Error::config("--ipam-opt: containers of this network have no addresses")
+                .with_details("leave out --ipam-opt, or --ipam-driver none"));
+        }
+
+        for (key, value) in options {
+            self.json["args"][IPAM_OPTIONS][key] = json!(value);
+            // Another plugin has the options already. Setting `routes` again would delete its default routes.
+            if !matches!(driver, IpamDriver::Plugin(_)) {
+                self.main_plugin_mut()["ipam"][key] = options::json_or_text(value);
+            }
+        }
+        Ok(())
     }
 }

@@ -3,10 +3,11 @@
 mod cluster_options;
 mod conflist;
 mod description;
+mod document;
 mod driver;
 pub mod error;
 mod ipam;
-pub mod mtu;
+pub(crate) mod mtu;
 pub(crate) mod options;
 mod routes;
 #[cfg(test)]
@@ -16,7 +17,9 @@ pub use cluster_options::cluster_options;
 pub(crate) use cluster_options::may_differ_between_hosts;
 pub(crate) use conflist::{derived_vni, dns_plugin};
 pub use description::{Families, NewNetwork, NewSubnet};
+pub use document::Conflist;
+pub(crate) use document::EndpointSettings;
 pub use driver::{Driver, IpamDriver, parse_driver, parse_ipam_driver};
 pub(crate) use ipam::complete_default_routes;
 pub use options::{INTERFACE_PREFIX, families, option_names};
-pub use routes::{Route, add_routes};
+pub use routes::Route;

@@ -5,9 +5,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use libcni::plugin_kind::PluginKind;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns};
 use serde_json::{Value, json};
+
+use super::document::{Conflist, kind_of};
 
 /// Addresses for documentation. No packet is sent to them.
 const OUTSIDE: [IpAddr; 2] =
@@ -16,10 +19,25 @@ const OUTSIDE: [IpAddr; 2] =
 /// The MTU that the kernel chooses for a bridge and a veth pair.
 pub(crate) const DEFAULT: u32 = 1500;
 
-/// Chooses the MTU in the configuration of a bridge network if it is `unset`: that of the network's containers, or that
-/// of the way out if there are none.
-pub fn choose(plugin: &mut Value, unset: &Value) {
-    if plugin["type"] != "bridge" || plugin["mtu"] != *unset {
+impl Conflist {
+    /// Chooses the MTU of a bridge network that has no key `mtu`.
+    pub fn choose_missing_mtu(&mut self) {
+        if self.main_plugin()["mtu"].is_null() {
+            choose(self.main_plugin_mut());
+        }
+    }
+
+    /// Chooses the MTU of a bridge network whose `mtu` is 0, which podman's driver saves to postpone the choice.
+    pub(crate) fn choose_postponed_mtu(&mut self) {
+        if self.main_plugin()["mtu"] == 0 {
+            choose(self.main_plugin_mut());
+        }
+    }
+}
+
+/// Gives the plugin `bridge` the MTU of the network's containers, or the uplink's MTU if there is no container.
+fn choose(plugin: &mut Value) {
+    if kind_of(plugin) != PluginKind::Bridge {
         return;
     }
     let bridge = plugin["bridge"].as_str().unwrap_or_default().to_owned();

@@ -63,7 +63,7 @@ fn a_bridge_network_has_the_plugins_of_podman_and_nerdctl() {
             {"type": "dnsname", "domainName": "dns.podman", "capabilities": {"aliases": true}},
         ],
     });
-    assert_eq!(conflist, expected);
+    assert_eq!(*conflist, expected);
 }
 
 #[test]

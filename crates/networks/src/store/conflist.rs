@@ -4,10 +4,9 @@ use std::path::Path;
 
 use cni::{Code, Error};
 use libcni::configuration::first_file;
-use serde_json::Value;
 use system::file::{self, Access, Durability};
 
-use crate::text::readable::Readable;
+use crate::new_network::Conflist;
 
 /// Exists on nodes of Kubernetes.
 const KUBELET: &str = "/var/lib/kubelet";
@@ -33,11 +32,11 @@ pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
 }
 
 /// Writes the file of a network.
-pub(crate) fn write(path: &Path, conflist: &Value) -> Result<(), Error> {
+pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
     // Runtimes read only files with the extensions conf, conflist and json. The caller has the lock of the directory,
     // so one name is enough, and a killed `cnm` leaves at most one file.
     let temporary = path.with_file_name("zz-cnm.new");
-    let text = serde_json::to_string_pretty(&Readable(conflist)).unwrap_or_default() + "\n";
+    let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)
         .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))
 }

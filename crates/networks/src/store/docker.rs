@@ -10,7 +10,7 @@ use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::configuration::{Directory, NetworkConfig};
 use libcni::id::short_id;
-use libcni::metadata::DOCKER_ID;
+use libcni::plugin_kind::PluginKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -94,23 +94,12 @@ impl DockerNetwork {
         let mut new = self.to_new_network();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
-        if let Some(plugins) = conflist["plugins"].as_array_mut() {
-            // Docker publishes the ports on this host, by its own interface in the container.
-            plugins.retain(|plugin| plugin["type"] != "portmap" || plugin["ingress"] == true);
-            // `portmap` is last, so that a container whose port is refused has its names.
-            plugins.sort_by_key(|plugin| plugin["type"] == "portmap");
-            for plugin in plugins.iter_mut().filter(|plugin| plugin["type"] == "vxlan-overlay") {
-                plugin["capabilities"][IPV4_ONLY] = json!(true);
-            }
-            for plugin in plugins.iter_mut().filter(|plugin| plugin["type"] == "dnsname") {
-                plugin["capabilities"][GATEWAY_ONLY] = json!(true);
-            }
-        }
-
-        conflist["args"]["podman_options"] = json!(self.options);
-        conflist[DOCKER_ID] = json!(self.id);
-        conflist["loadOnlyInlinedPlugins"] = json!(true);
-        let network = NetworkConfig::from_saved(conflist.to_string().as_bytes(), config_dir)?;
+        // Docker publishes the ports on this host, by its own interface in the container.
+        conflist.publish_only_ingress_ports();
+        conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
+        conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
+        conflist.mark_created_by_docker(&self.id, &self.options);
+        let network = conflist.to_network(config_dir)?;
         Ok(NetworkConfig { file: self.file(), ..network })
     }
 

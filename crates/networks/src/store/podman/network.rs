@@ -5,14 +5,12 @@ use std::net::IpAddr;
 
 use cni::Error;
 use ipnet::IpNet;
-use libcni::metadata::PODMAN_ID;
 use libcni::runtime::{is_rootless_podman, state_directory};
 use model::interface::first_address;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use crate::new_network::{Driver, NewNetwork, NewSubnet, Route, add_routes};
-use crate::new_network::{Families, IpamDriver, mtu};
+use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, Route};
+use crate::new_network::{Families, IpamDriver};
 
 /// The metric of routes in podman's own bridge networks.
 const METRIC: u32 = 100;
@@ -139,12 +137,12 @@ impl PodmanNetwork {
     ///
     /// # Errors
     /// If the network cannot have one of them.
-    pub fn add_routes(&self, driver: Driver, conflist: &mut Value) -> Result<(), Error> {
+    pub fn add_routes(&self, driver: Driver, conflist: &mut Conflist) -> Result<(), Error> {
         let routes = self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver)));
         let mut routes = routes.collect::<Result<Vec<Route>, Error>>()?;
         // Containers without addresses reach no gateway.
-        routes.retain(|route| route.gateway.is_none() || !conflist["plugins"][0]["ipam"].is_null());
-        add_routes(conflist, &routes)
+        routes.retain(|route| route.gateway.is_none() || conflist.has_ipam());
+        conflist.add_routes(&routes)
     }
 }
 
@@ -170,7 +168,7 @@ impl Subnet {
 ///
 /// # Errors
 /// If the network is not valid.
-pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Value, Error> {
+pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist, Error> {
     let mut new = network.to_new_network(driver);
     let chosen = new.options.clone();
     new.options.entry("metric".to_owned()).or_insert_with(|| default_metric(driver).to_string());
@@ -180,18 +178,12 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Value, E
     }
 
     let mut conflist = new.conflist()?;
-    // What `cnm network inspect` shows.
-    conflist["args"]["podman_options"] = json!(chosen);
-    conflist[PODMAN_ID] = json!(network.id);
-    // No plugins from `/etc/cni/net.d`.
-    conflist["loadOnlyInlinedPlugins"] = json!(true);
-
-    // Networks of 1d1cf5d have no MTU. They keep that of the kernel.
-    mtu::choose(&mut conflist["plugins"][0], &json!(0));
-    let ipam = &mut conflist["plugins"][0]["ipam"];
-    if is_rootless_podman() && ipam.get("type").is_some_and(|kind| kind == "host-local") {
-        // Makes `host-local` save its addresses in a directory that rootless podman can write to.
-        ipam["dataDir"] = json!(state_directory().join("networks"));
+    conflist.mark_created_by_podman(&network.id, &chosen);
+    // COMPAT(0.1.0-beta): its networks have no key `mtu`, and keep the kernel's default.
+    conflist.choose_postponed_mtu();
+    if is_rootless_podman() {
+        // Rootless podman cannot write to the default directory.
+        conflist.set_reservation_directory(&state_directory().join("networks"));
     }
     network.add_routes(driver, &mut conflist)?;
     Ok(conflist)

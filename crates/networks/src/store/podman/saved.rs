@@ -77,7 +77,7 @@ fn invalid(error: serde_json::Error) -> Error {
 /// Translates a network to a CNI configuration. `None` if it has another driver.
 fn translate(saved: &Value, file: &Path, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
     let Some(driver) = saved["driver"].as_str().and_then(find_driver) else { return Ok(None) };
-    let conflist = configuration(driver, &PodmanNetwork::deserialize(saved).map_err(invalid)?)?.to_string();
-    let network = NetworkConfig::from_saved(conflist.as_bytes(), config_dir)?;
+    let conflist = configuration(driver, &PodmanNetwork::deserialize(saved).map_err(invalid)?)?;
+    let network = conflist.to_network(config_dir)?;
     Ok(Some(NetworkConfig { file: file.to_owned(), ..network }))
 }

@@ -1,0 +1,199 @@
+//! The JSON of a `.conflist` while it is written or changed. `libcni::views` reads finished networks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use cni::Error;
+use cni::json::{Json, same_key};
+use libcni::configuration::NetworkConfig;
+use libcni::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
+use libcni::plugin_kind::PluginKind;
+use serde_json::{Map, Value, json};
+
+use crate::text::readable::Readable;
+
+/// The key in `args` with a container's `--gw-priority`.
+const GATEWAY_PRIORITY: &str = "gateway_priority";
+/// The key in `args` with the sysctls of a container's `--driver-opt`. `tuning` has them mixed with the network's.
+const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
+
+/// An editable list of plugins. Only the module `new_network` knows its keys.
+#[derive(Debug, Clone)]
+pub struct Conflist {
+    pub(super) json: Value,
+    /// The position of the main plugin in the list.
+    main_index: usize,
+}
+
+/// The options of `cnm connect` that are saved in the configuration of one attachment.
+pub(crate) struct EndpointSettings {
+    pub(crate) gateway_priority: Option<i64>,
+    pub(crate) sysctls: BTreeMap<String, String>,
+}
+
+impl EndpointSettings {
+    /// Reads the options from a saved configuration. Invalid options count as missing.
+    pub(crate) fn read(config: &[u8]) -> Self {
+        let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
+        let args = &conflist["args"];
+        Self {
+            gateway_priority: args[GATEWAY_PRIORITY].as_i64(),
+            sysctls: serde_json::from_value(args[ENDPOINT_SYSCTLS].clone()).unwrap_or_default(),
+        }
+    }
+}
+
+impl Conflist {
+    /// Wraps a generated list, whose first plugin is the driver.
+    pub(super) const fn new(json: Value) -> Self {
+        Self { json, main_index: 0 }
+    }
+
+    /// Returns a copy of an existing network's list.
+    pub(crate) fn of(network: &NetworkConfig) -> Result<Self, Error> {
+        let mut document = Json::parse(&network.bytes)?;
+        // The file may have the key in another letter case.
+        document.set("plugins", Json::Array(network.plugins.iter().map(|plugin| plugin.conf.clone()).collect()));
+        Ok(Self { json: json!(document), main_index: network.main_plugin_index() })
+    }
+
+    /// Returns the compact JSON that is saved with an attachment.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.json.to_string().into_bytes()
+    }
+
+    /// Returns the indented JSON for the network's file.
+    pub(crate) fn to_file_text(&self) -> String {
+        serde_json::to_string_pretty(&Readable(&self.json)).unwrap_or_default() + "\n"
+    }
+
+    /// Parses the list as a network without a file.
+    pub fn to_network(&self, config_dir: &Path) -> Result<NetworkConfig, Error> {
+        NetworkConfig::from_saved(&self.to_bytes(), config_dir)
+    }
+
+    /// Whether two lists have the same plugins with the same keys.
+    pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
+        self.json["plugins"] == other.json["plugins"]
+    }
+
+    /// Whether the driver has an IPAM plugin, so that containers get addresses.
+    pub(crate) fn has_ipam(&self) -> bool {
+        !self.main_plugin()["ipam"].is_null()
+    }
+
+    /// Returns the driver's keys that affect the whole network, and the address `ranges` in place of `ipam`.
+    pub(crate) fn network_wide_keys(&self) -> Map<String, Value> {
+        let mut keys = self.main_plugin().as_object().cloned().unwrap_or_default();
+        keys.remove("capabilities");
+        keys.remove("dns");
+        if let Some(ipam) = keys.remove("ipam") {
+            keys.insert("ranges".to_owned(), ipam["ranges"].clone());
+        }
+        keys
+    }
+
+    /// Records that `cnm network create` has created the network.
+    pub(crate) fn mark_created_by_cnm(&mut self) {
+        self.json[CREATED_BY] = json!(CNM);
+        // Without this key, CRI-O disconnects the containers of all other runtimes when it starts.
+        self.json["disableGC"] = json!(true);
+    }
+
+    /// Records podman's id of the network, and the user's `options` for `cnm network inspect`.
+    pub(crate) fn mark_created_by_podman(&mut self, id: &str, options: &BTreeMap<String, String>) {
+        self.mark_created_by_engine(PODMAN_ID, id, options);
+    }
+
+    /// Records Docker's id of the network, and the user's `options` for `cnm network inspect`.
+    pub(crate) fn mark_created_by_docker(&mut self, id: &str, options: &BTreeMap<String, String>) {
+        self.mark_created_by_engine(DOCKER_ID, id, options);
+    }
+
+    fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
+        self.json[id_key] = json!(id);
+        self.json["args"]["podman_options"] = json!(options);
+        // An engine's network gets no plugins from `/etc/cni/net.d`.
+        self.json["loadOnlyInlinedPlugins"] = json!(true);
+    }
+
+    /// Removes `portmap`, unless it publishes ports on all hosts. Then it becomes the last plugin, so that a container
+    /// whose port is refused still gets its DNS names.
+    pub(crate) fn publish_only_ingress_ports(&mut self) {
+        if let Some(plugins) = self.json["plugins"].as_array_mut() {
+            plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);
+            plugins.sort_by_key(|plugin| kind_of(plugin) == PluginKind::Portmap);
+        }
+    }
+
+    /// Declares a capability for the plugins of one kind.
+    pub(crate) fn add_capability(&mut self, kind: PluginKind, capability: &str) {
+        for plugin in self.plugins_mut(kind) {
+            plugin["capabilities"][capability] = json!(true);
+        }
+    }
+
+    /// Sets the directory in which `host-local` saves its reservations. Does nothing for other IPAM plugins.
+    pub(crate) fn set_reservation_directory(&mut self, directory: &Path) {
+        if kind_of(&self.main_plugin()["ipam"]) == PluginKind::HostLocal {
+            self.main_plugin_mut()["ipam"]["dataDir"] = json!(directory);
+        }
+    }
+
+    /// Keeps `vxlan-overlay` from setting `net.ipv4.ip_forward`.
+    pub(crate) fn skip_ip_forward(&mut self) {
+        self.main_plugin_mut()["runtimeConfig"] = json!({"skipIpForward": true});
+    }
+
+    /// Saves one container's `--gw-priority`.
+    pub(crate) fn set_gateway_priority(&mut self, priority: i32) {
+        self.json["args"][GATEWAY_PRIORITY] = json!(priority);
+    }
+
+    /// Adds one container's sysctls to the plugin `tuning`, which is appended if the list lacks it.
+    pub(crate) fn add_endpoint_sysctls(&mut self, sysctls: &Map<String, Value>) {
+        if sysctls.is_empty() {
+            return;
+        }
+
+        if let Some(plugins) = self.json["plugins"].as_array_mut()
+            && plugins.iter().all(|plugin| kind_of(plugin) != PluginKind::Tuning)
+        {
+            plugins.push(json!({"type": "tuning"}));
+        }
+        for tuning in self.plugins_mut(PluginKind::Tuning) {
+            for (name, value) in sysctls {
+                tuning["sysctl"][name] = value.clone();
+            }
+        }
+        self.json["args"][ENDPOINT_SYSCTLS] = json!(sysctls);
+    }
+
+    pub(super) fn main_plugin(&self) -> &Value {
+        &self.json["plugins"][self.main_index]
+    }
+
+    pub(super) fn main_plugin_mut(&mut self) -> &mut Value {
+        &mut self.json["plugins"][self.main_index]
+    }
+
+    pub(super) fn plugins_mut(&mut self, kind: PluginKind) -> impl Iterator<Item = &mut Value> {
+        self.json["plugins"].as_array_mut().into_iter().flatten().filter(move |plugin| kind_of(plugin) == kind)
+    }
+}
+
+/// Returns the kind of the plugin or IPAM plugin that an object configures.
+pub(super) fn kind_of(plugin: &Value) -> PluginKind {
+    let member = plugin.as_object().into_iter().flatten().rfind(|(key, _)| same_key(key, "type"));
+    member.and_then(|(_, name)| name.as_str()).map_or(PluginKind::Other, PluginKind::from_name)
+}
+
+/// Lets tests examine the JSON.
+#[cfg(test)]
+impl std::ops::Deref for Conflist {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        &self.json
+    }
+}

@@ -1,0 +1,55 @@
+//! The JSON of a new network that the driver completes, and that podman then saves.
+
+use std::collections::BTreeMap;
+
+use networks::new_network::{NewNetwork, NewSubnet};
+use networks::store::podman::IPAM_DRIVER;
+use serde_json::{Value, json};
+
+/// podman's description of a network. Fields that the driver does not know are returned unchanged.
+pub(crate) struct NetworkDocument(Value);
+
+impl NetworkDocument {
+    pub(crate) const fn new(request: Value) -> Self {
+        Self(request)
+    }
+
+    pub(crate) fn into_json(self) -> Value {
+        self.0
+    }
+
+    /// Sets one option of the driver.
+    pub(crate) fn set_option(&mut self, name: &str, value: &str) {
+        self.0["options"][name] = json!(value);
+    }
+
+    /// Replaces all options of the driver.
+    pub(crate) fn set_options(&mut self, options: &BTreeMap<String, String>) {
+        self.0["options"] = json!(options);
+    }
+
+    /// Sets whether the network is internal, and whether it has container DNS.
+    pub(crate) fn set_flags(&mut self, new: &NewNetwork) {
+        self.0["internal"] = json!(new.internal);
+        self.0["dns_enabled"] = json!(new.dns);
+    }
+
+    /// Sets the subnets from which `host-local` assigns the addresses.
+    pub(crate) fn set_subnets(&mut self, subnets: &[NewSubnet]) {
+        self.0["subnets"] = subnets.iter().map(subnet_json).collect();
+        // With `dhcp`, podman does not choose addresses. It does not know which ones other hosts and runtimes use.
+        self.0["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
+    }
+}
+
+/// Converts a subnet to podman's JSON.
+fn subnet_json(new: &NewSubnet) -> Value {
+    let mut subnet = json!({"subnet": new.subnet});
+    if let Some(gateway) = new.gateway {
+        subnet["gateway"] = json!(gateway);
+    }
+    if let Some((start, end)) = new.range {
+        subnet["lease_range"] = json!({"start_ip": start, "end_ip": end});
+    }
+    subnet
+}
