@@ -48,11 +48,12 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
 }
 
 fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
-    let (runtime, style) = (Runtime::from_environment(), Style::for_stream(&io::stdout()));
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
+    let style = Style::for_stream(&io::stdout());
     match command {
         Command::Network(command) | Command::NetworkGroup(command) => run_network_command(&runtime, command, style),
         Command::Sandbox(SandboxCommand::Create { name }) => {
-            require_root().and_then(|()| sandbox::create(&name, style))
+            require_root().and_then(|()| sandbox::create(&runtime, &name, style))
         }
         Command::Sandbox(SandboxCommand::Rm { name, force }) => {
             require_root().and_then(|()| sandbox::remove(&runtime, &name, force, style))

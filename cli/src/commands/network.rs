@@ -38,7 +38,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
         let network = match store::network_among(runtime, &networks, argument) {
             // `ls` lists the overlays of other hosts, so a script may pass one.
             Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
-                match remove_without_file(&name) {
+                match remove_without_file(runtime, &name) {
                     Ok(true) => eprintln!("note: {argument} exists only on other hosts; remove it there"),
                     Ok(false) => removed.push(argument),
                     Err(error) => errors.push(error),

@@ -17,7 +17,7 @@ use libcni::sandbox::Sandbox;
 ///
 /// # Errors
 /// If the name exists or is not valid, or the kernel cannot create a network namespace.
-pub(crate) fn create(name: &str, style: Style) -> Result<Output, Error> {
+pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Output, Error> {
     let path = named_netns::create(name).map_err(|error| {
         let is_taken = error.kind() == io::ErrorKind::AlreadyExists;
         let details = if is_taken { format!("remove it with `cnm sandbox rm {name}`") } else { String::new() };
@@ -25,7 +25,7 @@ pub(crate) fn create(name: &str, style: Style) -> Result<Output, Error> {
     })?;
     let path = path.to_string_lossy();
     // An earlier sandbox of this name may have left them.
-    name_files::update(&path, []);
+    name_files::update(runtime, &path, []);
     let text = format!("{} {path}\n", style.green(&format!("created sandbox {name}:")));
     Ok(Output::new(text, json!({"name": name, "path": path})))
 }
@@ -56,7 +56,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -
         io::ErrorKind::NotFound => missing(),
         _ => Error::new(Code::InvalidNetns, format!("cannot remove sandbox {name}: {error}")),
     })?;
-    name_files::update(&sandbox.path, []);
+    name_files::update(runtime, &sandbox.path, []);
     let stale = endpoints_json(&connected);
     let text = format!("{}\n", style.green(&format!("removed sandbox {name}")));
     Ok(Output::new(text, json!({"name": name, "stale": stale})))

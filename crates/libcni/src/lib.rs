@@ -3,6 +3,8 @@
 //!
 //! This crate knows no command line, and not how podman and Docker store their networks.
 
+#![warn(clippy::print_stderr)]
+
 mod batch;
 pub mod cache;
 pub mod configuration;
@@ -20,3 +22,4 @@ pub mod repair;
 pub mod runtime;
 pub mod sandbox;
 pub mod views;
+pub mod warning;

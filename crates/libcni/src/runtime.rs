@@ -2,6 +2,7 @@
 //! plugins.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use crate::batch::Batch;
 use crate::cache::{Attachment, Cache};
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::published_ports::Certainty;
+use crate::warning::{Warning, WarningHandler};
 
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
@@ -35,6 +37,8 @@ pub struct Runtime {
     pub cache: Cache,
     /// See [`Runtime::batched`].
     batch: Option<Arc<Mutex<Batch>>>,
+    /// See [`Runtime::with_warning_handler`].
+    warning_handler: Option<WarningHandler>,
 }
 
 /// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
@@ -59,6 +63,40 @@ impl Runtime {
             path: variable("CNI_PATH").unwrap_or_else(default_path),
             cache: Cache::new(state_directory()),
             batch: None,
+            warning_handler: None,
+        }
+    }
+
+    /// Passes the warnings of this runtime and its copies to `handler`. Without a handler, warnings are discarded.
+    #[must_use]
+    pub fn with_warning_handler(self, handler: impl Fn(Warning) + Send + Sync + 'static) -> Self {
+        Self { warning_handler: Some(WarningHandler(Arc::new(handler))), ..self }
+    }
+
+    /// Reports a [`Warning::Problem`] to the caller.
+    pub fn warn(&self, message: impl Display) {
+        self.report(Warning::Problem(message.to_string()));
+    }
+
+    /// Reports a [`Warning::Note`] to the caller.
+    pub fn note(&self, message: impl Display) {
+        self.report(Warning::Note(message.to_string()));
+    }
+
+    fn report(&self, warning: Warning) {
+        if let Some(WarningHandler(handler)) = &self.warning_handler {
+            handler(warning);
+        }
+    }
+
+    /// Warns that files are ignored, each with its reason. A process warns only once of each file.
+    pub fn warn_of_invalid_files(&self, files: &[(PathBuf, String)]) {
+        static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+        let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        for (file, reason) in files {
+            if warned.insert(file.clone()) {
+                self.warn(format!("{} is ignored: {reason}", file.display()));
+            }
         }
     }
 
@@ -178,13 +216,13 @@ impl Runtime {
         Ok(file)
     }
 
-    /// All attachments. Prints a warning for each file that is not valid.
+    /// All attachments. Reports a warning for each file that is not valid.
     ///
     /// # Errors
     /// If the files cannot be read.
     pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read()?;
-        warn_of_invalid_files(&content.invalid_files);
+        self.warn_of_invalid_files(&content.invalid_files);
         Ok(content.attachments)
     }
 
@@ -194,18 +232,18 @@ impl Runtime {
     /// If the files cannot be read.
     pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read_network(network)?;
-        warn_of_invalid_files(&content.invalid_files);
+        self.warn_of_invalid_files(&content.invalid_files);
         Ok(content.attachments)
     }
 
-    /// All attachments, or `None` if only root can read them. Then it prints a warning.
+    /// All attachments, or `None` if only root can read them. Then it reports a warning.
     ///
     /// # Errors
     /// If root cannot read the files.
     pub fn readable_attachments(&self) -> Result<Option<Vec<Attachment>>, Error> {
         match self.attachments() {
             Err(error) if error.code == Code::Io && !is_root() => {
-                eprintln!("warning: endpoints are not shown: {error}");
+                self.warn(format!("endpoints are not shown: {error}"));
                 Ok(None)
             }
             attachments => attachments.map(Some),
@@ -247,15 +285,4 @@ fn default_path() -> String {
     // `host` and `bridge` are also names of other programs in /usr/bin, but `host-local` is not.
     let own = program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
     own.and_then(Path::to_str).map_or_else(|| PLUGINS.to_owned(), |own| format!("{own}:{PLUGINS}"))
-}
-
-/// Prints a warning for each file, also if it is read several times.
-pub fn warn_of_invalid_files(files: &[(PathBuf, String)]) {
-    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
-    for (file, reason) in files {
-        if warned.insert(file.clone()) {
-            eprintln!("warning: {} is ignored: {reason}", file.display());
-        }
-    }
 }

@@ -1,7 +1,8 @@
 //! Creates, connects, removes, prunes and repairs networks, for the command `cnm` and for the drivers of podman and
 //! Docker.
 //!
-//! Actions take their own options and return what they have done. They parse no command line, and print only warnings.
+//! Actions take their own options and return what they have done. They parse no command line, and pass warnings to
+//! the handler of their [`libcni::runtime::Runtime`]. Only [`watch`] writes a log.
 //!
 //! A module imports only modules in rows below it.
 //!
@@ -26,6 +27,8 @@
 //! | [`privileges`] | checks that the user is root |
 //! | `daemon_socket` | whether a daemon runs and answers |
 //! | [`text`] | suggestions for misspelt words, and JSON with its keys in the usual order |
+
+#![warn(clippy::print_stderr)]
 
 pub mod cluster;
 pub mod cni_status;

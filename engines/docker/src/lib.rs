@@ -50,7 +50,7 @@ pub fn run() -> ExitCode {
 }
 
 fn serve() -> Result<(), Error> {
-    let runtime = Runtime::from_environment();
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
     let failed = |error: io::Error| Error::new(Code::Io, format!("the connection with Docker: {error}"));
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     if connection.local_addr().is_err() {

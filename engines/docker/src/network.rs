@@ -321,7 +321,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
         return network.write().map(|()| cni);
     }
     check_bridge(&cni, &networks)?;
-    definitions::check_against_cluster(&cni)?;
+    definitions::check_against_cluster(runtime, &cni)?;
     network.write()?;
     definitions::define(&cni);
     Ok(cni)

@@ -115,7 +115,7 @@ fn complete(
         return Ok(document.into_json());
     }
     check_bridge(&network, &networks)?;
-    definitions::check_against_cluster(&network)?;
+    definitions::check_against_cluster(runtime, &network)?;
     check_configuration(runtime, &network)?;
     definitions::define(&network);
     Ok(document.into_json())

@@ -42,7 +42,7 @@ pub fn run(driver: Driver) -> ExitCode {
 
 /// Executes a call. Returns what is printed on stdout.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
-    let runtime = Runtime::from_environment();
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_kind::PluginKind;
+use libcni::runtime::Runtime;
 use libcni::views::OverlaySettings;
 use model::default_host_prefix;
 use serde::Deserialize;
@@ -60,7 +61,7 @@ pub(crate) fn list() -> Vec<OverlayDefinition> {
 ///
 /// # Errors
 /// If the cluster has a network of this name with other values.
-pub fn check_against_cluster(network: &NetworkConfig) -> Result<(), Error> {
+pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
         && let Ok(Answer { network: Some(current), binding: true }) = agent::ask(&Request::Find { name: name.clone() })
@@ -78,10 +79,10 @@ pub fn check_against_cluster(network: &NetworkConfig) -> Result<(), Error> {
     for other in list().iter().filter(|other| other.name != *name) {
         let overlaps = |subnet: &&IpNet| own.iter().any(|own| own.contains(*subnet) || subnet.contains(own));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
-            eprintln!(
-                "warning: other hosts have the overlay {} with {subnet}, so a host can join only one of the two networks",
+            runtime.warn(format!(
+                "other hosts have the overlay {} with {subnet}, so a host can join only one of the two networks",
                 other.name
-            );
+            ));
         }
     }
     Ok(())
@@ -97,11 +98,13 @@ fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
 
 /// Frees this host's subnets in an overlay that was removed, and tells the cluster. Returns whether other hosts still
 /// have the network.
-pub(crate) fn forget(name: &str) -> bool {
+pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
     let answer = agent::ask::<Answer>(&Request::Forget { name: name.to_owned() });
     if answer.is_err() && agent_files::remembers_hosts() {
-        eprintln!("note: the other hosts keep the definition; when overlay-agent runs, repeat: cnm network rm {name}");
+        runtime.note(format!(
+            "the other hosts keep the definition; when overlay-agent runs, repeat: cnm network rm {name}"
+        ));
     }
     answer.map_or(true, |answer| answer.network.is_some())
 }

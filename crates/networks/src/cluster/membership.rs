@@ -100,7 +100,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     let own = self::token()?;
     let has_key = own.keys == token.keys || own.keys.iter().any(|key| token.keys.contains(key));
     if is_unanswered_join(&own)? {
-        replace_configuration(&own, token)?;
+        replace_configuration(runtime, &own, token)?;
         return start(runtime);
     } else if !has_key {
         return Err(already_member("it has another key than the token"));
@@ -110,20 +110,20 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     if started == Started::Running && !reaches_a_seed(token)? {
         match agent_files::add_seeds(&token.seeds) {
             Ok(()) => signal_agent(Signal::SIGHUP)?,
-            Err(error) => eprintln!("warning: {error}; add the token's addresses to `seeds` yourself"),
+            Err(error) => runtime.warn(format!("{error}; add the token's addresses to `seeds` yourself")),
         }
     }
     Ok(started)
 }
 
 /// Replaces the configuration that has the token `own`, and lets a running agent use it.
-fn replace_configuration(own: &Token, token: &Token) -> Result<(), Error> {
+fn replace_configuration(runtime: &Runtime, own: &Token, token: &Token) -> Result<(), Error> {
     let has_same_seeds = agent_files::seeds_if_unedited(own).as_ref() == Some(&token.seeds);
     if has_same_seeds && (own.port, &own.keys) == (token.port, &token.keys) {
         return Ok(());
     }
     agent_files::write_configuration(token)?;
-    eprintln!("note: no host has answered to the earlier token, so this one replaces it in {CONFIG_FILE}");
+    runtime.note(format!("no host has answered to the earlier token, so this one replaces it in {CONFIG_FILE}"));
     if has_systemd() {
         // Fails if the unit is not installed. `start` reports that.
         let _ = systemctl(&["stop", agent::PROGRAM]);
@@ -288,7 +288,7 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {
-            eprintln!("warning: Docker cannot use overlays: {error}");
+            runtime.warn(format!("Docker cannot use overlays: {error}"));
         }
     } else if !is_agent_running() {
         return Ok(Started::ByUser(agent::find_program()?));

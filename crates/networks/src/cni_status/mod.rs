@@ -23,7 +23,7 @@ use crate::privileges::require_root;
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
-    check_forwarding(network)?;
+    check_forwarding(runtime, network)?;
     check_host_addresses(network)?;
     Ok(has_status)
 }

@@ -8,12 +8,12 @@ use crate::text::misspelling::most_similar;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 
-/// Prints a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
+/// Reports a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for plugin in &network.plugins {
         let keys = runtime.keys_of(&plugin.name);
         if let Some(keys) = &keys {
-            warn_of_plugin(&plugin.name, &Node::root(&plugin.conf), keys);
+            warn_of_plugin(runtime, &plugin.name, &Node::root(&plugin.conf), keys);
         }
         if let Some(ipam) = plugin.ipam()
             && let Some(kind) = ipam.name()
@@ -21,22 +21,22 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
         {
             let read_by_plugin = keys.iter().flatten().filter_map(|key| key.strip_prefix("ipam."));
             ipam_keys.extend(read_by_plugin.map(str::to_owned));
-            warn_of_plugin(kind, ipam.node(), &ipam_keys);
+            warn_of_plugin(runtime, kind, ipam.node(), &ipam_keys);
         }
     }
 }
 
-/// Prints a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all
+/// Reports a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all
 /// plugins.
-fn warn_of_plugin(kind: &str, conf: &Node<'_>, keys: &[String]) {
+fn warn_of_plugin(runtime: &Runtime, kind: &str, conf: &Node<'_>, keys: &[String]) {
     let known: Vec<&str> = keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).collect();
     let mut unknown: Vec<&str> = conf.entries().unwrap_or_default().into_iter().map(|(key, _)| key).collect();
     unknown.retain(|key| !known.iter().any(|known| same_key(key, known)));
     unknown.sort_unstable();
     for key in unknown {
         match most_similar(key, &known) {
-            Some(known) => eprintln!("warning: {kind}: unknown key {key:?}; did you mean {known:?}?"),
-            None => eprintln!("warning: {kind}: unknown key {key:?}"),
+            Some(known) => runtime.warn(format!("{kind}: unknown key {key:?}; did you mean {known:?}?")),
+            None => runtime.warn(format!("{kind}: unknown key {key:?}")),
         }
     }
 }

@@ -83,12 +83,12 @@ pub fn connect(
     let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_PREFIX, String::as_str);
     let ifname = choose_ifname(&target, &connector.attachments, prefix)?;
     if let Some(earlier) = target.find_by_interface(&connector.attachments, &ifname).cloned() {
-        remove_earlier_attachment(&mut connector, &target, &earlier, prefix)?;
+        remove_earlier_attachment(runtime, &mut connector, &target, &earlier, prefix)?;
     }
 
     check_none(runtime, &target, &network, &connector.attachments)?;
     let mut attachment = Attachment { config: network.bytes.clone(), ..target.attachment(&ifname) };
-    add_settings(&network, &options, target.container_name.as_deref(), &mut attachment)?;
+    add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut attachment)?;
     publish::add_ports(&network, &options.publish, &connector.attachments, &mut attachment)?;
     check_addresses(&network, &options.ips, &connector.attachments)?;
     if let Some(mappings) = attachment.capabilities.get("portMappings") {
@@ -100,7 +100,7 @@ pub fn connect(
     let connected = connector.connect(&network, &attachment, Ok);
     attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
     if target.is_sandbox() {
-        name_files::update(&attachment.netns, connector.attachments.iter().chain([&attachment]));
+        name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
     }
     Ok((network, attachment))
 }
@@ -163,6 +163,7 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
 /// Adds the addresses and names of the command line to the settings for the plugins. `name` is the name of the
 /// container.
 fn add_settings(
+    runtime: &Runtime,
     network: &NetworkConfig,
     options: &ConnectOptions,
     name: Option<&str>,
@@ -179,10 +180,10 @@ fn add_settings(
         } else {
             format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
         };
-        eprintln!(
-            "warning: --cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
+        runtime.warn(format!(
+            "--cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
             network.name
-        );
+        ));
     }
 
     let mut add_argument = |key: &str, value: &str| {
@@ -234,6 +235,7 @@ fn add_settings(
 /// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed
 /// ADD is undone.
 fn remove_earlier_attachment(
+    runtime: &Runtime,
     connector: &mut Connector<'_>,
     target: &ResolvedSelector<'_>,
     earlier: &Attachment,
@@ -253,7 +255,7 @@ fn remove_earlier_attachment(
     }
     if *network == target.network {
         connector.remove_stale(earlier)?;
-        eprintln!("note: replaced an earlier connection to {network}, whose interface {ifname} no longer exists");
+        runtime.note(format!("replaced an earlier connection to {network}, whose interface {ifname} no longer exists"));
     }
     Ok(())
 }
@@ -287,7 +289,7 @@ pub fn disconnect(
 
     match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
-            eprintln!("warning: {error}");
+            runtime.warn(error);
             runtime.cache.remove(&attachment)?;
         }
         detached => detached?,
@@ -298,7 +300,7 @@ pub fn disconnect(
     }
     if target.is_sandbox() {
         let is_other = |other: &&Attachment| other.owner() != attachment.owner();
-        name_files::update(&attachment.netns, attachments.iter().filter(is_other));
+        name_files::update(runtime, &attachment.netns, attachments.iter().filter(is_other));
     }
     Ok((attachment, is_saved))
 }
@@ -353,7 +355,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool
     {
         return Err(difference.with_details("`cnm repair` restores the order"));
     }
-    check_forwarding(&network)?;
+    check_forwarding(runtime, &network)?;
     check_host_addresses(&network)?;
     Ok((Attachment { netns: target.sandbox.path, ..attachment }, is_checked))
 }

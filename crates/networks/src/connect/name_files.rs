@@ -28,7 +28,7 @@ const RESOLVER: &str = "127.0.0.11";
 
 /// Writes the files of the sandbox at `netns` for those of `attachments` that are its own, or deletes them if these
 /// name no DNS server. A failure is a warning, because the sandbox is connected.
-pub fn update<'a>(netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
+pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
     let (name, sandbox) = (short_name(netns), Sandbox::at(netns));
     if name.is_empty() || name.contains('/') || is_in_user_namespace() {
         return;
@@ -40,7 +40,7 @@ pub fn update<'a>(netns: &str, attachments: impl IntoIterator<Item = &'a Attachm
         None => delete(&directory),
     };
     if let Err(error) = updated {
-        eprintln!("warning: cannot update the DNS settings in {}: {error}", directory.display());
+        runtime.warn(format!("cannot update the DNS settings in {}: {error}", directory.display()));
     }
 }
 
@@ -52,7 +52,7 @@ pub fn update_all(runtime: &Runtime) {
         && let Ok(attachments) = runtime.attachments()
     {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
-            update(&path.to_string_lossy(), attachments.iter().filter(|_| path.exists()));
+            update(runtime, &path.to_string_lossy(), attachments.iter().filter(|_| path.exists()));
         }
     }
 }

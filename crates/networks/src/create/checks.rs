@@ -81,7 +81,7 @@ pub fn has_dns(runtime: &Runtime) -> bool {
         runtime.call(Command::Status.as_str(), plugin, &plugin.request(&network), &ContainerVariables::default())
     });
     if let Err(error) = &status {
-        eprintln!("note: containers will not find each other by name: {error}");
+        runtime.note(format!("containers will not find each other by name: {error}"));
     }
     status.is_ok()
 }
@@ -103,7 +103,7 @@ pub fn complete_subnets(
 ) -> Result<Vec<NewSubnet>, NetworkError> {
     for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| families.excludes(new.subnet.addr())) {
         let version = if subnet.addr().is_ipv6() { 6 } else { 4 };
-        eprintln!("note: the subnet {subnet} is not used, because IPv{version} is switched off");
+        runtime.note(format!("the subnet {subnet} is not used, because IPv{version} is switched off"));
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
@@ -128,7 +128,7 @@ pub fn complete_subnets(
     }
 
     if wants_v4 && with_subnet.v4.is_none() {
-        let subnet = free_ipv4_subnet(name, driver, &used)?;
+        let subnet = free_ipv4_subnet(runtime, name, driver, &used)?;
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && with_subnet.v6.is_none() {
@@ -139,7 +139,7 @@ pub fn complete_subnets(
     Ok(subnets)
 }
 
-fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
+fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
     if driver == Driver::Overlay {
         let subnet = derived_overlay_subnet(name);
         check_free(&subnet, used).map_err(|error| {
@@ -150,7 +150,7 @@ fn free_ipv4_subnet(name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<I
     let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
     if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
-        eprintln!("note: containers get addresses of {subnet}; use --subnet for those of the parent's network");
+        runtime.note(format!("containers get addresses of {subnet}; use --subnet for those of the parent's network"));
     }
     subnet.ok_or_else(|| {
         Error::config(format!("there is no free subnet in the address pools ({})", pools.names())).with_details(

@@ -108,7 +108,7 @@ impl Defaults {
             defaults.retain(|option, value| {
                 let applies = option == "encrypted" || may_differ_between_hosts(option);
                 if !applies {
-                    eprintln!("note: {name} exists already, so it does not get {option}={value} of {FILE}");
+                    runtime.note(format!("{name} exists already, so it does not get {option}={value} of {FILE}"));
                 }
                 applies
             });

@@ -113,19 +113,19 @@ fn create_with_defaults(
     store::conflist::check_order(&runtime.config_dir, &file)?;
 
     check_bridge(&network, &networks)?;
-    definitions::check_against_cluster(&network)?;
+    definitions::check_against_cluster(runtime, &network)?;
     check_host(runtime, flags, driver, &network, defaults)?;
 
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
     definitions::define(&network);
     if let Some(network) = remote_overlays::hiding(std::slice::from_ref(&network)).next() {
-        eprintln!("warning: network {name}: {}", remote_overlays::hiding_error(network));
+        runtime.warn(format!("network {name}: {}", remote_overlays::hiding_error(network)));
     }
     if ingress::has_ingress(&network)
         && let Err(error) = ingress::join(runtime, &network)
     {
-        eprintln!("warning: this host publishes the ports of {name} only when it has a container: {error}");
+        runtime.warn(format!("this host publishes the ports of {name} only when it has a container: {error}"));
     }
     Ok(network)
 }
@@ -141,7 +141,7 @@ fn build_conflist(
     new.dns = requested.dns && has_dns(runtime);
     definitions::inherit_options(&mut new);
     if new.internal && !requested.internal {
-        eprintln!("note: {} is created with --internal, as on the other hosts", new.name);
+        runtime.note(format!("{} is created with --internal, as on the other hosts", new.name));
     }
     let families = flags.families.or(families(&new.options)?);
     let flags = &without_unused_addresses(flags, &requested.subnets, families);
@@ -179,14 +179,16 @@ fn check_host(
     match checked.map_err(|error| name_option(error, &network.metadata.options, interface_option)) {
         Err(error) if is_invalid_configuration(&error.error) => return Err(error),
         Err(NetworkError { error, .. }) if error.code == Code::LimitedConnectivity => {
-            eprintln!("warning: containers of {name} have limited connectivity: {error}");
+            runtime.warn(format!("containers of {name} have limited connectivity: {error}"));
         }
-        Err(error) => eprintln!("warning: containers cannot be connected to {name} yet: {}", defaults.explain(error)),
+        Err(error) => {
+            runtime.warn(format!("containers cannot be connected to {name} yet: {}", defaults.explain(error)))
+        }
         Ok(_) => {}
     }
 
     if let Err(error) = check_host_addresses(network) {
-        eprintln!("warning: {}", defaults.explain(error));
+        runtime.warn(defaults.explain(error));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
 use libcni::plugin_kind::PluginKind;
+use libcni::runtime::Runtime;
 use model::Family;
 use netfilter::{HostFirewall, UntouchedChain};
 use system::process::is_root;
@@ -15,8 +16,8 @@ use libcni::configuration::NetworkConfig;
 ///
 /// # Errors
 /// The chain that drops them, and what to add to it or to the configuration.
-pub(crate) fn check_forwarding(network: &NetworkConfig) -> Result<(), Error> {
-    examine_forwarding(network)?.iter().for_each(|warning| eprintln!("warning: {warning}"));
+pub(crate) fn check_forwarding(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    examine_forwarding(network)?.iter().for_each(|warning| runtime.warn(warning));
     Ok(())
 }
 

@@ -70,12 +70,12 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
 ///
 /// # Errors
 /// If a container is connected to it. Its file is in another directory then.
-pub fn remove_without_file(name: &str) -> Result<bool, Error> {
+pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<bool, Error> {
     if let Some(Owner { container, .. }) = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
     {
         return Err(Error::config(format!("network {name} is used by {container}")).with_details("stop it first"));
     }
-    Ok(definitions::forget(name))
+    Ok(definitions::forget(runtime, name))
 }
 
 /// Removes a network: its file, its links and its saved addresses. `force` disconnects its containers first. The caller
@@ -94,7 +94,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     }
     if let Some(program) = multi_engine::other_engine(runtime, network)? {
         disconnect_own_containers(runtime, network, force)?;
-        eprintln!("note: {name} stays on this host, because {program} has it, too");
+        runtime.note(format!("{name} stays on this host, because {program} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
     ingress::remove_stale_sandbox(runtime, network)?;
@@ -110,7 +110,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     let pruned = match pruned {
         // No container can be connected to a network whose configuration is invalid.
         Err(error) if force || is_invalid_configuration(&error) => {
-            eprintln!("warning: {error}");
+            runtime.warn(error);
             Report::new(name)
         }
         pruned => pruned?,
@@ -126,7 +126,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
     // If `cnm` is killed here, `cnm prune` deletes the links, and `cnm network rm` the claim.
     let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
     if definitions::definition(network).is_some() {
-        definitions::forget(name);
+        definitions::forget(runtime, name);
         // podman may have created another network of this name since it has removed this one.
         let current = store::read_networks(runtime)?.networks;
         current.iter().filter(|other| other.name == *name).for_each(definitions::define);

@@ -135,15 +135,13 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     let networks = remove_networks(runtime)?;
     let has_left_cluster = membership::is_member();
     if has_left_cluster && membership::leave_when_idle(runtime)?.is_none() {
-        eprintln!(
-            "warning: overlay-agent did not run, so free this host's subnets on another one: cnm cluster rm HOST"
-        );
+        runtime.warn("overlay-agent did not run, so free this host's subnets on another one: cnm cluster rm HOST");
     }
 
     delete_tunnels(&mut Linux::open(None)?)?;
     lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
     if !HostFirewall::new(linux::is_own_address).delete_tables()? {
-        eprintln!("warning: table inet cnm is kept, because its chain admin has your rules");
+        runtime.warn("table inet cnm is kept, because its chain admin has your rules");
     }
 
     let resolver = dns::Directory::unlocked();
@@ -176,7 +174,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     for name in stale {
         // A network of other plugins must not prevent the uninstallation.
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
-            eprintln!("warning: {error}");
+            runtime.warn(error);
         }
         // GC keeps the links of a network with `ingress`.
         lifecycle::delete_unused_links(&mut host, &name)?;

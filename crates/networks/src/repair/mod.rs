@@ -50,7 +50,7 @@ pub enum Outcome {
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
         daemon_socket::kill_hung_daemons()
-            .for_each(|name| eprintln!("warning: {name} did not answer, and is replaced"));
+            .for_each(|name| runtime.warn(format!("{name} did not answer, and is replaced")));
     }
     let mut attachments = runtime.attachments()?;
     let all = attachments.clone();
@@ -148,7 +148,7 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     loop {
         let overlays = podman_copies::overlays(runtime)?;
         for error in follow_podman::follow(runtime)?.kept {
-            eprintln!("warning: {error}");
+            runtime.warn(error);
         }
         ingress::join_all(runtime, is_selected)?;
         // systemd does not start the command again for a change that is made while it runs.

@@ -12,24 +12,24 @@ use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::{Directory, NetworkConfig, PREDEFINED, find_network, read_directory};
 use libcni::id::SHORT_ID;
 use libcni::metadata::Origin;
-use libcni::runtime::{Runtime, warn_of_invalid_files};
+use libcni::runtime::Runtime;
 
 use crate::text::misspelling::most_similar;
 
 /// What to do if a network does not exist.
 const LIST_ADVICE: &str = "`cnm network ls` lists all";
 
-/// All networks. Prints a warning for each file that cannot be used.
+/// All networks. Reports a warning for each file that cannot be used.
 ///
 /// # Errors
 /// If the directory cannot be read.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let content = read_networks(runtime)?;
-    warn_of_invalid_files(&content.invalid_files);
+    runtime.warn_of_invalid_files(&content.invalid_files);
     Ok(content.networks)
 }
 
-/// Reads the networks in `NETCONFPATH`, and those of podman 5 and Docker. Prints no warnings.
+/// Reads the networks in `NETCONFPATH`, and those of podman 5 and Docker. Reports no warnings.
 ///
 /// # Errors
 /// If the directory cannot be read.
