@@ -30,6 +30,13 @@ pub(crate) enum Filter {
     Until(SystemTime),
 }
 
+/// Whether a container is connected to a network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    InUse,
+    Unused,
+}
+
 impl Filter {
     /// Parses `KEY=VALUE`.
     ///
@@ -57,7 +64,7 @@ impl Filter {
         })
     }
 
-    fn matches(&self, network: &NetworkConfig, is_used: bool) -> bool {
+    fn matches(&self, network: &NetworkConfig, usage: Usage) -> bool {
         match self {
             // Docker has the driver "null", and our plugin the name "none".
             Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
@@ -68,7 +75,7 @@ impl Filter {
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
             Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
             // The built-in networks are never dangling, so that `cnm rm` accepts the result.
-            Self::Dangling(dangling) => (is_used || network.is_built_in()) != *dangling,
+            Self::Dangling(dangling) => (usage == Usage::InUse || network.is_built_in()) != *dangling,
             Self::Until(time) => network.modified().is_some_and(|created| created < *time),
         }
     }
@@ -79,12 +86,12 @@ fn has_label(network: &NetworkConfig, key: &str, value: Option<&str>) -> bool {
 }
 
 /// Whether a network is selected: by all labels, and by at least one of the other filters of each kind.
-pub(crate) fn is_selected(filters: &[Filter], network: &NetworkConfig, is_used: bool) -> bool {
+pub(crate) fn is_selected(filters: &[Filter], network: &NetworkConfig, usage: Usage) -> bool {
     filters.iter().all(|filter| match filter {
-        Filter::Label(..) | Filter::WithoutLabel(..) => filter.matches(network, is_used),
+        Filter::Label(..) | Filter::WithoutLabel(..) => filter.matches(network, usage),
         _ => {
             let same_kind = filters.iter().filter(|other| discriminant(*other) == discriminant(filter));
-            same_kind.into_iter().any(|other| other.matches(network, is_used))
+            same_kind.into_iter().any(|other| other.matches(network, usage))
         }
     })
 }
@@ -114,7 +121,7 @@ mod tests {
         let network = NetworkConfig::from_list(list.to_string().as_bytes(), Path::new("/x/web.conflist")).unwrap();
         let selects = |filters: &[&str]| {
             let filters: Vec<Filter> = filters.iter().map(|text| Filter::parse(text).unwrap()).collect();
-            is_selected(&filters, &network, true)
+            is_selected(&filters, &network, Usage::InUse)
         };
         for filters in [
             &[][..],
@@ -156,8 +163,8 @@ mod tests {
     fn built_in_networks_are_not_dangling() {
         let list = br#"{"name": "none", "plugins": [{"type": "none"}]}"#;
         let network = NetworkConfig::from_saved(list, Path::new("/x")).unwrap();
-        assert!(!is_selected(&[Filter::Dangling(true)], &network, false));
-        assert!(is_selected(&[Filter::Dangling(false)], &network, false));
+        assert!(!is_selected(&[Filter::Dangling(true)], &network, Usage::Unused));
+        assert!(is_selected(&[Filter::Dangling(false)], &network, Usage::Unused));
     }
 
     #[test]

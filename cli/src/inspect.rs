@@ -9,10 +9,12 @@ use libcni::container;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::id::{hash, short_id};
 use libcni::views::{AddressRange, StaticAddress};
+use model::Family;
 use model::interface::first_address;
 use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};
 use serde_json::{Map, Value, json};
 
+use crate::output::Length;
 use crate::template::{LABEL, go_time};
 
 /// Docker's word for the scope of networks on several hosts. Those of cnm do not need Swarm, so `cnm ls` says
@@ -23,16 +25,16 @@ fn scope_of_docker(network: &NetworkConfig) -> &'static str {
 
 /// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown
 /// without root.
-pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, truncate: bool) -> Value {
+pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length: Length) -> Value {
     let metadata = &network.metadata;
     let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     json!({
-        "ID": if truncate { short_id(&metadata.id) } else { &metadata.id },
+        "ID": if length == Length::Short { short_id(&metadata.id) } else { &metadata.id },
         "Name": network.name,
         "Driver": driver(network),
         "Scope": scope_of_docker(network),
-        "IPv4": has_family(network, false).to_string(),
-        "IPv6": has_family(network, true).to_string(),
+        "IPv4": has_family(network, Family::V4).to_string(),
+        "IPv6": has_family(network, Family::V6).to_string(),
         "Internal": is_internal(network).to_string(),
         "Labels": labels.join(","),
         LABEL: metadata.labels,
@@ -52,8 +54,8 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
         "Created": network.created(),
         "Scope": scope_of_docker(network),
         "Driver": driver(network),
-        "EnableIPv4": has_family(network, false),
-        "EnableIPv6": has_family(network, true),
+        "EnableIPv4": has_family(network, Family::V4),
+        "EnableIPv6": has_family(network, Family::V6),
         "IPAM": {
             "Driver": ipam_driver(network),
             "Options": metadata.ipam_options,
@@ -140,15 +142,16 @@ fn ipam_config(network: &NetworkConfig, range: &AddressRange<'_>, last: &Address
 fn containers(endpoints: &[&Attachment]) -> Value {
     let mut containers = Map::new();
     for endpoint in endpoints {
-        let address =
-            |v6: bool| endpoint.addresses().into_iter().find(|address| address.contains(':') == v6).unwrap_or_default();
+        let address = |family: Family| {
+            endpoint.addresses().into_iter().find(|address| address.contains(':') == family.is_v6()).unwrap_or_default()
+        };
         containers.entry(container::engine_id(endpoint).unwrap_or(&endpoint.container_id)).or_insert_with(|| {
             json!({
                 "Name": container::name_or_sandbox(endpoint),
                 "EndpointID": endpoint_id(endpoint),
                 "MacAddress": container::mac(endpoint).unwrap_or_default(),
-                "IPv4Address": address(false),
-                "IPv6Address": address(true),
+                "IPv4Address": address(Family::V4),
+                "IPv6Address": address(Family::V6),
             })
         });
     }

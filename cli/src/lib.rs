@@ -23,8 +23,9 @@ use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::connect::name_files;
 use networks::privileges::require_root;
+use networks::remove::IfInUse;
 use networks::remove::prune::wait_for_deleted_sandboxes;
-use output::{Output, Style, escape_control_characters};
+use output::{Output, OutputFormat, Style, escape_control_characters};
 use serde_json::json;
 use system::process::is_root;
 
@@ -41,9 +42,10 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
         }
     };
 
-    let printed = run_command(command, units).and_then(|output| print_output(&output, json).map(|()| output.errors));
+    let format = if json { OutputFormat::Json } else { OutputFormat::Text };
+    let printed = run_command(command, units).and_then(|output| print_output(&output, format).map(|()| output.errors));
     let errors = printed.unwrap_or_else(|error| vec![error]);
-    errors.iter().for_each(|error| print_error(error, json));
+    errors.iter().for_each(|error| print_error(error, format));
     if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -56,7 +58,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
             require_root().and_then(|()| sandbox::create(&runtime, &name, style))
         }
         Command::Sandbox(SandboxCommand::Rm { name, force }) => {
-            require_root().and_then(|()| sandbox::remove(&runtime, &name, force, style))
+            let if_in_use = if force { IfInUse::Force } else { IfInUse::Refuse };
+            require_root().and_then(|()| sandbox::remove(&runtime, &name, if_in_use, style))
         }
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
         Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
@@ -122,8 +125,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         }
         NetworkCommand::Exists { network } => network::exists(runtime, &network),
         NetworkCommand::Connect(arguments) => connect::connect(runtime, arguments, style),
-        NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, arguments, false, style),
-        NetworkCommand::Del(arguments) => connect::disconnect(runtime, arguments, true, style),
+        NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, arguments, style),
+        NetworkCommand::Del(arguments) => connect::del(runtime, arguments, style),
         NetworkCommand::Check(arguments) => {
             require_root()?;
             docker_driver::catch_up(runtime, Containers::New);
@@ -183,8 +186,8 @@ fn prepare_change() -> Result<(), Error> {
     system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
 }
 
-fn print_output(output: &Output, json: bool) -> Result<(), Error> {
-    let text = if json { format!("{:#}\n", output.json) } else { output.text.clone() };
+fn print_output(output: &Output, format: OutputFormat) -> Result<(), Error> {
+    let text = if format == OutputFormat::Json { format!("{:#}\n", output.json) } else { output.text.clone() };
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         // The reader has closed the pipe, for example `cnm ls | head -1`.
@@ -194,12 +197,12 @@ fn print_output(output: &Output, json: bool) -> Result<(), Error> {
 }
 
 /// Prints an error. One without a message is only an exit status, like that of `cnm network exists`.
-fn print_error(error: &Error, json: bool) {
+fn print_error(error: &Error, format: OutputFormat) {
     if error.msg.is_empty() {
         return;
     }
     let mut stderr = io::stderr().lock();
-    let text = if json {
+    let text = if format == OutputFormat::Json {
         error.print(None)
     } else {
         let label = Style::for_stream(&stderr).bold_red("error:");

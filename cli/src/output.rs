@@ -22,11 +22,27 @@ impl Output {
         Self { text, json, errors: Vec::new() }
     }
 
-    /// Sets the exit status to 1 if the output describes a problem.
-    pub(crate) fn with_problems(mut self, has_problems: bool) -> Self {
-        self.errors.extend(has_problems.then(|| Error::config("")));
+    /// Makes the command fail without a further message if there are `problems`. The text describes them already.
+    pub(crate) fn with_problems<T>(mut self, problems: &[T]) -> Self {
+        if !problems.is_empty() {
+            self.errors.push(Error::config(""));
+        }
         self
     }
+}
+
+/// Whether results and errors are printed for people or, with `--json`, for programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutputFormat {
+    Text,
+    Json,
+}
+
+/// Whether ids and long lists are shortened or, with `--no-trunc`, printed in full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Length {
+    Short,
+    Full,
 }
 
 /// Asks a question on stderr, and reads the answer from stdin. Only `y` and `yes` are true.

@@ -107,11 +107,11 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
         format!("{}\n\n{}", style.green("this host is a member of the cluster"), tested_table(&status.hosts, style));
     status.problems.iter().for_each(|problem| text += &style.problem(&problem.msg, &problem.details));
     let json = json!({"running": true, "hosts": status.hosts, "problems": status.problems});
-    Ok(Output::new(text, json).with_problems(!status.problems.is_empty()))
+    Ok(Output::new(text, json).with_problems(&status.problems))
 }
 
 fn list(style: Style) -> Result<Output, Error> {
-    let (mut status, _) = agent::status(false)?;
+    let mut status = agent::status()?;
     status.hosts.sort_by_cached_key(|host| sort_key(&host.name));
 
     let own = [

@@ -6,7 +6,8 @@ use libcni::endpoint::Locator;
 use libcni::plugin_chain::parse_result;
 use libcni::runtime::Runtime;
 use networks::connect::host_ports::{mapping_field, mappings};
-use networks::connect::{self, ConnectOptions, DisconnectOptions};
+use networks::connect::target::Selector;
+use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected};
 use networks::default_drop::ufw_advice_for;
 use networks::properties::driver;
 use serde_json::{Value, json};
@@ -40,17 +41,28 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     Ok(Output::new(text + &ports, Value::Object(result)))
 }
 
-/// `cnm disconnect NETWORK SANDBOX`. For cnitool's `del`, the sandbox `may_be_deleted`.
-pub(crate) fn disconnect(
+/// `cnm disconnect NETWORK SANDBOX`.
+pub(crate) fn disconnect(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
+    let options = DisconnectOptions { force: arguments.force, may_be_deleted: false };
+    run_disconnect(runtime, &arguments.attachment.into(), options, style)
+}
+
+/// cnitool's `del`: like [`disconnect`], but the network or the sandbox may be deleted already.
+pub(crate) fn del(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
+    let options = DisconnectOptions { force: arguments.force, may_be_deleted: true };
+    run_disconnect(runtime, &arguments.attachment.into(), options, style)
+}
+
+fn run_disconnect(
     runtime: &Runtime,
-    arguments: DisconnectArguments,
-    may_be_deleted: bool,
+    selector: &Selector,
+    options: DisconnectOptions,
     style: Style,
 ) -> Result<Output, Error> {
-    let (selector, force) = (arguments.attachment.into(), arguments.force);
-    let (attachment, is_saved) = connect::disconnect(runtime, &selector, DisconnectOptions { force, may_be_deleted })?;
+    let Disconnected { attachment, is_saved } = connect::disconnect(runtime, selector, options)?;
 
-    let (Attachment { network, ifname, .. }, sandbox) = (&attachment, &selector.sandbox);
+    let Attachment { network, ifname, .. } = &attachment;
+    let sandbox = &selector.sandbox;
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {
@@ -64,7 +76,8 @@ pub(crate) fn disconnect(
 /// `cnm check NETWORK SANDBOX`.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
-    let (Attachment { network, ifname, netns, .. }, is_checked) = connect::check(runtime, &selector)?;
+    let Checked { attachment, is_checked } = connect::check(runtime, &selector)?;
+    let Attachment { network, ifname, netns, .. } = attachment;
 
     let text = if is_checked {
         style.green(&format!("{ifname} of {} is connected to {network}, and nothing has changed", selector.sandbox))

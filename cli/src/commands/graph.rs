@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent_protocol::status::Status;
 use cni::Error;
 use libcni::cache::Attachment;
 use libcni::container;
@@ -23,7 +24,7 @@ use system::progress;
 use crate::arguments::GraphArguments;
 use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
-use crate::output::{Output, Style};
+use crate::output::{Length, Output, Style};
 
 /// `cnm graph [NETWORK…]`. Without root, the differences that CHECK finds are missing.
 ///
@@ -51,7 +52,13 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
 
     // The image has the other hosts, and tests the way to them.
     let needs_agent = is_root() && (arguments.svg || configurations.iter().any(has_ingress));
-    let status = needs_agent.then(|| agent::status(arguments.svg).ok()).flatten().unwrap_or_default().0;
+    let status = if !needs_agent {
+        Status::default()
+    } else if arguments.svg {
+        agent::examine_hosts().unwrap_or_default()
+    } else {
+        agent::status().unwrap_or_default()
+    };
     let ports = ports_of_hosts(&status);
     let shown: Vec<&Attachment> = attachments.iter().filter(|attachment| names.contains(&attachment.network)).collect();
     let locator = Locator::default();
@@ -92,7 +99,8 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     }
 
     let text = if arguments.svg {
-        svg::draw(&cluster::hosts(&networks, &status, !arguments.no_trunc), &networks)
+        let length = if arguments.no_trunc { Length::Full } else { Length::Short };
+        svg::draw(&cluster::hosts(&networks, &status, length), &networks)
     } else {
         text::draw(&networks, style)
     };

@@ -11,16 +11,16 @@ use libcni::sandbox::short_name;
 use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
-use networks::remove::{check_removable, remove_network, remove_without_file};
+use networks::remove::{IfInUse, check_removable, remove_network, remove_without_file};
 use networks::store::{self, podman::is_here};
 use networks::text::readable::Readable;
 use serde_json::{Value, json};
 use system::progress;
 
 use crate::arguments::{CreateArguments, InspectArguments, ListArguments, RemoveArguments};
-use crate::filter::is_selected;
+use crate::filter::{Usage, is_selected};
 use crate::inspect;
-use crate::output::{Output, Style, sort_key};
+use crate::output::{Length, Output, Style, sort_key};
 use crate::template::Format;
 
 /// `cnm network create`: prints the id of the network, like Docker.
@@ -33,7 +33,9 @@ pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Ou
 /// `cnm network rm NETWORK…`: prints the arguments, like Docker. After a failure it continues with the next network.
 pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<Output, Error> {
     let mut networks = store::networks(runtime)?;
-    let (mut removed, mut errors) = (Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut errors = Vec::new();
+    let if_in_use = if arguments.force { IfInUse::Force } else { IfInUse::Refuse };
     for argument in progress::count("network", &arguments.networks) {
         let network = match store::network_among(runtime, &networks, argument) {
             // `ls` lists the overlays of other hosts, so a script may pass one.
@@ -49,7 +51,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
             Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
             network => network,
         };
-        match network.and_then(|network| remove_one(runtime, &network, arguments.force).map(|()| network)) {
+        match network.and_then(|network| remove_one(runtime, &network, if_in_use).map(|()| network)) {
             Ok(network) => {
                 networks.retain(|other| other.file != network.file);
                 removed.push(argument);
@@ -67,7 +69,7 @@ fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
     of_others.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
-fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result<(), Error> {
+fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     // Docker may have removed it while the driver did not answer.
     if network.metadata.origin == Origin::Docker && docker_driver::is_forgotten(network) {
         let _lock = runtime.lock_configurations()?;
@@ -75,7 +77,7 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result
     }
     check_removable(network)?;
     let _lock = runtime.lock_configurations()?;
-    remove_network(runtime, network, force).map(drop)
+    remove_network(runtime, network, if_in_use).map(drop)
 }
 
 /// `cnm ls`.
@@ -90,16 +92,22 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     networks.extend(remote_overlays::list(runtime, &networks));
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // The fields of a network, for headings: there may be no line. The default networks always exist.
-    let example = networks.first().map(|network| inspect::summary(network, None, false)).unwrap_or_default();
-    networks
-        .retain(|network| is_selected(&arguments.filter, network, endpoints(network).is_some_and(|count| count > 0)));
+    let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
+    networks.retain(|network| {
+        let usage = match endpoints(network) {
+            Some(1..) => Usage::InUse,
+            Some(0) | None => Usage::Unused,
+        };
+        is_selected(&arguments.filter, network, usage)
+    });
     networks.sort_by_cached_key(|network| sort_key(&network.name));
 
     let id = |network: &NetworkConfig| {
         let id = &network.metadata.id;
         if arguments.no_trunc { id.clone() } else { short_id(id).to_owned() }
     };
-    let summary = |network: &NetworkConfig| inspect::summary(network, endpoints(network), !arguments.no_trunc);
+    let length = if arguments.no_trunc { Length::Full } else { Length::Short };
+    let summary = |network: &NetworkConfig| inspect::summary(network, endpoints(network), length);
     let has_headings = format.as_ref().map_or(!arguments.quiet, |format| format.is_table);
     let text: String = if let Some(format) = format {
         format.print(&networks.iter().map(summary).collect::<Vec<_>>(), &example, style)?

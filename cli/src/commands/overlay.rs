@@ -14,7 +14,7 @@ use crate::output::{Output, Style, cell, fit};
 /// # Errors
 /// If it does not answer.
 pub(crate) fn overlay(style: Style) -> Result<Output, Error> {
-    let (status, json) = agent::status(false)?;
+    let (status, json) = agent::status_with_json()?;
     Ok(Output::new(text(&status, style), json))
 }
 

@@ -10,7 +10,7 @@ use networks::remove::remove_unused;
 use serde_json::{Value, json};
 
 use crate::arguments::PruneArguments;
-use crate::filter::is_selected;
+use crate::filter::{Usage, is_selected};
 use crate::inspect::endpoints_json;
 use crate::output::{Output, Style, confirm};
 
@@ -23,7 +23,7 @@ pub(crate) fn choose_unused_networks(
         return Ok(Vec::new());
     }
     let mut unused = prune::unused_networks(runtime)?;
-    unused.retain(|network| is_selected(&arguments.filter, network, false));
+    unused.retain(|network| is_selected(&arguments.filter, network, Usage::Unused));
     if unused.is_empty() || arguments.force || arguments.dry_run {
         return Ok(unused);
     }
@@ -44,7 +44,7 @@ pub(crate) fn prune(
     let options = PruneOptions { all, keep, dry_run };
     if let Some(network) = network {
         let report = prune::prune(runtime, &network, &options)?;
-        return Ok(Output::new(report_text(&report, dry_run, style), report_json(&report, dry_run)));
+        return Ok(Output::new(report_text(&report, &options, style), report_json(&report, &options)));
     }
 
     let (mut reports, mut errors) = (Vec::new(), Vec::new());
@@ -56,13 +56,13 @@ pub(crate) fn prune(
             Err(error) => errors.push(error),
         }
     }
-    let text = reports.iter().map(|report| report_text(report, dry_run, style)).collect();
-    let json = reports.iter().map(|report| report_json(report, dry_run)).collect();
+    let text = reports.iter().map(|report| report_text(report, &options, style)).collect();
+    let json = reports.iter().map(|report| report_json(report, &options)).collect();
     Ok(Output { text, json, errors })
 }
 
-fn report_text(report: &Report, dry_run: bool, style: Style) -> String {
-    let (disconnected, deleted, removal) = if dry_run {
+fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String {
+    let (disconnected, deleted, removal) = if options.dry_run {
         ("would be disconnected", "links that would be deleted", "the network would be removed")
     } else {
         ("disconnected", "deleted links", "removed the network")
@@ -91,11 +91,11 @@ fn report_text(report: &Report, dry_run: bool, style: Style) -> String {
     text
 }
 
-fn report_json(report: &Report, dry_run: bool) -> Value {
+fn report_json(report: &Report, options: &PruneOptions) -> Value {
     let endpoints = |attachments: &[Attachment]| endpoints_json(attachments);
     json!({
         "network": report.network,
-        "dryRun": dry_run,
+        "dryRun": options.dry_run,
         "removed": endpoints(&report.removed),
         "kept": endpoints(&report.kept),
         "links": report.links,

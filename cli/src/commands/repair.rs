@@ -60,7 +60,14 @@ pub(super) fn repair_containers(
     let dry_run = mode == RepairMode::DryRun;
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     let mut host_text = String::new();
-    match network.map_or_else(|| repair::host::repair(dry_run), |_| Ok(Vec::new())) {
+    let host_changes = if network.is_some() {
+        Ok(Vec::new())
+    } else if dry_run {
+        repair::host::plan_repair()
+    } else {
+        repair::host::repair()
+    };
+    match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),
         Err(error) => eprintln!("warning: {error}"),
     }
@@ -69,17 +76,17 @@ pub(super) fn repair_containers(
     let failed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
     if failed > 0 {
         // Errors are printed without colours.
-        let text = host_text + &text(&outcomes, dry_run, Style::PLAIN) + &summary(&outcomes);
+        let text = host_text + &text(&outcomes, mode, Style::PLAIN) + &summary(&outcomes);
         let msg = format!("{failed} of {} connections cannot be repaired\n{text}", outcomes.len());
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
     let locator = Locator::default();
-    let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, dry_run)).collect();
-    Ok(Repaired { changes: host_text + &text(&outcomes, dry_run, style), summary: summary(&outcomes), json })
+    let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, mode)).collect();
+    Ok(Repaired { changes: host_text + &text(&outcomes, mode, style), summary: summary(&outcomes), json })
 }
 
 /// One line for each attachment that is not intact, followed by the reasons.
-fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> String {
+fn text(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> String {
     let mut text = String::new();
     let locator = Locator::default();
     for (attachment, outcome) in outcomes {
@@ -88,7 +95,7 @@ fn text(outcomes: &[(Attachment, Outcome)], dry_run: bool, style: Style) -> Stri
             Outcome::NotChecked(reason) => ("not checked", vec![reason.clone()]),
             Outcome::Disconnected => ("disconnected meanwhile", Vec::new()),
             Outcome::Repaired(differences) => {
-                let state = if dry_run { "would be repaired" } else { "repaired" };
+                let state = if mode == RepairMode::DryRun { "would be repaired" } else { "repaired" };
                 (state, differences.iter().map(ToString::to_string).collect())
             }
             Outcome::Failed(errors) => (
@@ -113,12 +120,14 @@ fn summary(outcomes: &[(Attachment, Outcome)]) -> String {
     }
 }
 
-fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, dry_run: bool) -> Value {
+fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, mode: RepairMode) -> Value {
     let (state, differences) = match outcome {
         Outcome::Intact => ("intact", [].as_slice()),
         Outcome::NotChecked(_) => ("notChecked", [].as_slice()),
         Outcome::Disconnected => ("disconnected", [].as_slice()),
-        Outcome::Repaired(differences) => (if dry_run { "different" } else { "repaired" }, differences.as_slice()),
+        Outcome::Repaired(differences) => {
+            (if mode == RepairMode::DryRun { "different" } else { "repaired" }, differences.as_slice())
+        }
         Outcome::Failed(errors) => ("failed", errors.as_slice()),
     };
     let mut json = endpoint_json(locator, attachment);

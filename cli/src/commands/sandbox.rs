@@ -5,6 +5,7 @@ use std::io;
 use cni::{Code, Error};
 use linux::named_netns;
 use networks::connect::name_files;
+use networks::remove::IfInUse;
 use serde_json::json;
 
 use crate::inspect::endpoints_json;
@@ -33,8 +34,8 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
 /// `cnm sandbox rm NAME`.
 ///
 /// # Errors
-/// If it does not exist, or if it is connected to a network and `force` is not set.
-pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -> Result<Output, Error> {
+/// If it does not exist, or if it is connected to a network and the removal is not forced.
+pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: Style) -> Result<Output, Error> {
     let missing = || {
         Error::new(Code::InvalidNetns, format!("there is no sandbox {name}")).with_details("`cnm sandbox ls` lists all")
     };
@@ -45,7 +46,9 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, force: bool, style: Style) -
     let sandbox = Sandbox::from_argument(name)?;
     let mut connected = runtime.attachments()?;
     connected.retain(|attachment| sandbox.is_at(&attachment.netns));
-    if !force && let Some(Attachment { network, ifname, .. }) = connected.first() {
+    if if_in_use == IfInUse::Refuse
+        && let Some(Attachment { network, ifname, .. }) = connected.first()
+    {
         let msg = format!("sandbox {name} is still connected: {}", networks_text(&connected));
         return Err(Error::new(Code::InvalidNetns, msg).with_details(format!(
             "disconnect it with `cnm disconnect {network} {name} --ifname {ifname}`, or use --force and then `cnm prune`"

@@ -39,7 +39,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if !has_problems {
         text += &format!("\n{}\n", style.green("no problems"));
     }
-    Ok(Output::new(text, json!(report)).with_problems(has_problems))
+    Ok(Output::new(text, json!(report)).with_problems(&report.findings.problems))
 }
 
 fn network_row(network: &NetworkStatus) -> [String; 4] {
@@ -81,7 +81,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if unchecked > 0 {
         json["unchecked"] = json!(unchecked);
     }
-    Ok(Output::new(text, json).with_problems(!is_ready))
+    Ok(Output::new(text, json).with_problems(&findings.problems))
 }
 
 /// What was examined, and what not.

@@ -5,19 +5,20 @@ use model::Protocol;
 
 use super::content::{BrokenPath, Container, GraphHost, GraphNetwork};
 use crate::hosts::round_trip;
+use crate::output::Length;
 
-/// This host with its `networks`, then the other hosts. `shorten` omits containers of long lists.
-pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, shorten: bool) -> Vec<GraphHost> {
+/// This host with its `networks`, then the other hosts. [`Length::Short`] omits containers of long lists.
+pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) -> Vec<GraphHost> {
     let own = GraphHost {
         name: status.name.clone().unwrap_or_else(|| "this host".into()),
         details: status.address.iter().map(|address| address.ip().to_string()).collect(),
         networks: networks.to_vec(),
         ..GraphHost::default()
     };
-    [own].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, shorten))).collect()
+    [own].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, length))).collect()
 }
 
-fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, shorten: bool) -> GraphHost {
+fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut described = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
@@ -37,7 +38,7 @@ fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, shor
             ..GraphNetwork::default()
         };
         network.sort();
-        if shorten {
+        if length == Length::Short {
             network.shorten();
         }
         described.networks.push(network);

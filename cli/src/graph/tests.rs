@@ -7,7 +7,7 @@ use agent_protocol::status::Status;
 use serde_json::json;
 
 use super::{Container, GraphNetwork, cluster, svg, text};
-use crate::output::Style;
+use crate::output::{Length, Style};
 
 fn texts(list: &[&str]) -> Vec<String> {
     list.iter().map(|text| (*text).to_owned()).collect()
@@ -92,7 +92,7 @@ fn the_text_fits_into_80_columns() {
 
 #[test]
 fn the_image_has_no_unescaped_names() {
-    let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), true), &networks());
+    let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), Length::Short), &networks());
     assert_golden("graph.svg", &image);
     assert!(!image.contains("<b>") && !image.contains('\u{1b}'));
 }
@@ -134,7 +134,8 @@ fn the_image_has_all_hosts_and_a_broken_path() {
     ];
     networks[0].ports = texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]);
 
-    let image = svg::draw(&cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), true), &networks);
+    let image =
+        svg::draw(&cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), Length::Short), &networks);
     assert_golden("../../../../docs/cluster.svg", &image);
     assert_eq!(image.matches("<path class=\"broken\"").count(), 1);
     assert_eq!(image.matches("<rect class=\"container").count(), 5);

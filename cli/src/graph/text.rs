@@ -45,7 +45,8 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let width = network.containers.iter().map(|container| fit(&container.name, NAME_WIDTH).chars().count()).max();
     for (number, container) in network.containers.iter().enumerate() {
         let is_last = number + 1 == network.containers.len() && more.is_none();
-        text.push_str(&draw_container(container, width.unwrap_or_default(), is_last, style));
+        let branch = if is_last { Branch::Last } else { Branch::Middle };
+        text.push_str(&draw_container(container, width.unwrap_or_default(), branch, style));
     }
     if let Some(more) = more {
         text.push_str(&format!("└─ {more}\n"));
@@ -53,8 +54,15 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     text
 }
 
-fn draw_container(container: &Container, name_width: usize, is_last: bool, style: Style) -> String {
-    let (branch, bar) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+/// A container's position in the tree below its network.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Branch {
+    Middle,
+    Last,
+}
+
+fn draw_container(container: &Container, name_width: usize, branch: Branch, style: Style) -> String {
+    let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
     let mut text = String::new();
     for (number, line) in wrap(words.map(String::as_str), "  ", WIDTH - name_width - 5).iter().enumerate() {

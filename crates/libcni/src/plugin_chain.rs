@@ -16,6 +16,15 @@ use crate::plugin_kind::PluginKind;
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::sandbox::short_name;
 
+/// Whether the sandbox has an interface with the attachment's name before ADD.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfnameState {
+    /// No interface has the name.
+    Free,
+    /// An interface has the name, so undoing a failed ADD must not delete that interface.
+    Taken,
+}
+
 /// The plugins of a network, and the attachment for which they are called.
 pub struct PluginChain<'a> {
     runtime: &'a Runtime,
@@ -95,11 +104,9 @@ impl<'a> PluginChain<'a> {
 
     /// Calls ADD of all plugins and returns the last result. If one fails, calls DEL of those that were called.
     ///
-    /// `has_interface` is whether the sandbox had an interface of this name before.
-    ///
     /// # Errors
     /// The error of the plugin that failed, and errors of DEL.
-    fn add(&self, has_interface: bool) -> Result<Object, Error> {
+    fn add(&self, ifname_state: IfnameState) -> Result<Object, Error> {
         let mut result = None;
         for (index, plugin) in self.network.plugins.iter().enumerate() {
             let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
@@ -107,7 +114,7 @@ impl<'a> PluginChain<'a> {
                 Ok(next) => result = Some(next),
                 // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not
                 // necessary here: a plugin whose ADD fails has to clean up itself.
-                Err(error) if index == 0 && has_interface => return Err(error),
+                Err(error) if index == 0 && ifname_state == IfnameState::Taken => return Err(error),
                 Err(error) => {
                     return Err(with_del_errors(error, &self.del(&self.network.plugins[..=index], result.as_ref())));
                 }
@@ -169,8 +176,7 @@ impl<'a> PluginChain<'a> {
     }
 }
 
-/// Calls ADD and saves the result in the attachment's file. `has_interface` is whether the sandbox already has an
-/// interface of this name.
+/// Calls ADD and saves the result in the attachment's file.
 ///
 /// # Errors
 /// Any failure. Then everything that was done is undone.
@@ -178,7 +184,7 @@ pub fn attach(
     runtime: &Runtime,
     network: &NetworkConfig,
     attachment: &Attachment,
-    has_interface: bool,
+    ifname_state: IfnameState,
 ) -> Result<Object, Error> {
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
@@ -186,18 +192,18 @@ pub fn attach(
     let chain = PluginChain::new(runtime, network, attachment)?;
     // If the process is killed during ADD, DEL finds the attachment by this file. It must not find an interface that
     // belongs to something else.
-    if !has_interface {
+    if ifname_state == IfnameState::Free {
         runtime.cache.write(attachment)?;
     }
 
-    let added = chain.add(has_interface).and_then(|result| {
+    let added = chain.add(ifname_state).and_then(|result| {
         match runtime.cache.write(&Attachment { result: Some(result.clone()), ..attachment.clone() }) {
             Ok(()) => Ok(result),
             Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
         }
     });
 
-    if added.is_err() && !has_interface {
+    if added.is_err() && ifname_state == IfnameState::Free {
         // Ignore a second error: the first one is more useful.
         let _ = runtime.cache.remove(attachment);
     }

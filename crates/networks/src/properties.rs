@@ -2,6 +2,7 @@
 
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
+use model::Family;
 
 /// The name of the interface in a sandbox if the user names none.
 pub(crate) const DEFAULT_IFNAME: &str = "eth0";
@@ -46,15 +47,15 @@ pub fn is_internal(network: &NetworkConfig) -> bool {
     network.driver_conf().is_internal()
 }
 
-/// Whether containers get IPv6 (`v6`) or IPv4 addresses. If the configuration of an IPAM plugin does not report, as
-/// with DHCP, it is IPv4.
-pub fn has_family(network: &NetworkConfig, v6: bool) -> bool {
+/// Whether containers get addresses of a family. If the configuration of an IPAM plugin names no addresses, as with
+/// DHCP, they count as IPv4.
+pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
     let mut subnets = network.ip_subnets();
     subnets.extend(network.static_addresses().iter().map(|entry| entry.address));
     if subnets.is_empty() {
-        return !v6 && ipam_driver(network) != DEFAULT_IPAM;
+        return family == Family::V4 && ipam_driver(network) != DEFAULT_IPAM;
     }
-    subnets.iter().any(|subnet| subnet.addr().is_ipv6() == v6)
+    subnets.iter().any(|subnet| Family::of(subnet.addr()) == family)
 }
 
 /// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.

@@ -4,7 +4,6 @@
 //! placeholder, and also between `DeleteEndpoint` and `ReleaseAddress`. In between, it belongs to the container, as
 //! with every CNI plugin.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 
@@ -23,7 +22,7 @@ use vxlan_overlay::Overlay;
 
 use crate::api;
 use crate::clean_up::{disconnect, find_saved, is_endpoint};
-use crate::messages::{AddressRequest, DRIVER, PoolRequest};
+use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{command, complete, with_subnet};
 
 /// A subnet for the error if the user has chosen none.
@@ -38,7 +37,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
     let Some(subnet) = request.pool.filter(|subnet| !subnet.network().is_unspecified()) else {
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
         let examples: Vec<IpNet> = IPV6_EXAMPLE.parse().into_iter().filter(|_| request.v6).collect();
-        let command = command(runtime, &examples, false, &BTreeMap::new());
+        let command = command(runtime, &examples, &NetworkSettings::default());
         return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
             .with_details(format!("for example: {command}")));
     };
@@ -68,7 +67,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             ))
             .with_details(format!(
                 "remove the network, and use: {}",
-                command(runtime, &[subnet], false, &BTreeMap::new())
+                command(runtime, &[subnet], &NetworkSettings::default())
             )));
         };
         // Docker asks before it creates the network.

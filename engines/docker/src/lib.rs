@@ -20,7 +20,6 @@ mod network;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -32,7 +31,7 @@ pub use container::{Containers, catch_up};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 pub use messages::DRIVER;
-use messages::parse;
+use messages::{NetworkSettings, parse};
 pub use network::{learn_name, remove_forgotten};
 use networks::ingress;
 use serde_json::{Value, json};
@@ -55,7 +54,7 @@ fn serve() -> Result<(), Error> {
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     if connection.local_addr().is_err() {
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
-            .with_details(format!("use it with: {}", network::command(&runtime, &[], false, &BTreeMap::new()))));
+            .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
     }
 
     // Ctrl-C and systemd end only the running plugin. The driver then undoes what was done.

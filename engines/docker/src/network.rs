@@ -19,7 +19,7 @@ use networks::engines::multi_engine;
 use networks::new_network::error::Cause;
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::privileges::quote;
-use networks::remove::remove_network;
+use networks::remove::{IfInUse, remove_network};
 use networks::store::docker::{self as saved, DockerNetwork};
 use networks::store::subnets::{self, find_overlap};
 use networks::{ingress, store};
@@ -69,7 +69,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     if data.clone().any(|data| data.address_space != DRIVER) {
         let chosen: Vec<IpNet> = pools.into_iter().filter(|pool| !is_of_docker(pool)).collect();
         return Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
-            .with_details(format!("use: {}", command(runtime, &chosen, internal, options))));
+            .with_details(format!("use: {}", command(runtime, &chosen, &request.settings))));
     }
     check_options(options)?;
     if let Some([first, second]) = pools.windows(2).find(|two| two[0].addr().is_ipv4() == two[1].addr().is_ipv4()) {
@@ -233,7 +233,7 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
         .filter(|attachment| !is_shared || is_endpoint(network, attachment))
         .try_for_each(|attachment| disconnect(runtime, network, attachment))?;
     saved::delete_endpoints(&network.metadata.id, |_| true)?;
-    remove_network(runtime, network, false).map(drop)
+    remove_network(runtime, network, IfInUse::Refuse).map(drop)
 }
 
 /// Removes the networks that Docker has lost, for example with its directory.
@@ -345,22 +345,19 @@ fn is_of_docker(subnet: &IpNet) -> bool {
 }
 
 /// The complete command that creates a network. Without `subnets`, it has a free one.
-pub(crate) fn command(
-    runtime: &Runtime,
-    subnets: &[IpNet],
-    internal: bool,
-    options: &BTreeMap<String, String>,
-) -> String {
+pub(crate) fn command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSettings) -> String {
     let free = if subnets.iter().any(|subnet| subnet.addr().is_ipv4()) { None } else { free_subnet(runtime) };
     let mut command = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER}");
     free.iter().chain(subnets).for_each(|subnet| command.push_str(&format!(" --subnet {subnet}")));
     if subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
         command.push_str(" --ipv6");
     }
-    if internal {
+    if settings.internal {
         command.push_str(" --internal");
     }
-    options.iter().for_each(|(name, value)| command.push_str(&format!(" -o {}", quote(&format!("{name}={value}")))));
+    for (name, value) in &settings.options {
+        command.push_str(&format!(" -o {}", quote(&format!("{name}={value}"))));
+    }
     command + " NAME"
 }
 

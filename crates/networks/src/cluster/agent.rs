@@ -38,15 +38,27 @@ pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     ask(request).map_err(|error| if error.code == Code::NotAvailable { error.with_details(diagnose()) } else { error })
 }
 
-/// The agent's status, and its JSON. `examine` tests the ports of all hosts, if the agent can do that.
-///
-/// # Errors
-/// Those of [`require`].
-pub fn status(examine: bool) -> Result<(Status, Value), Error> {
-    let examined = examine.then(|| ask(&Request::Examine {}).ok()).flatten();
-    let mut json: Value = examined.map_or_else(|| require(&Request::Status {}), Ok)?;
+/// Returns what the agent knows, without testing the other hosts. Fails like [`require`].
+pub fn status() -> Result<Status, Error> {
+    let (status, _) = status_with_json()?;
+    Ok(status)
+}
 
-    // The agent of 1d1cf5d does not report its layout.
+/// Like [`status`], and also returns the JSON, which includes the fields of newer agents.
+pub fn status_with_json() -> Result<(Status, Value), Error> {
+    parse_status(require(&Request::Status {})?)
+}
+
+/// Like [`status`], but first lets the agent test the ports of all hosts, if the agent can do that.
+pub fn examine_hosts() -> Result<Status, Error> {
+    let Ok(json) = ask(&Request::Examine {}) else { return status() };
+    let (status, _) = parse_status(json)?;
+    Ok(status)
+}
+
+/// Parses the agent's status. Adds a problem to the status and to its JSON if the agent is outdated.
+fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
+    // COMPAT(0.1.0-beta): its agent does not report a firewall layout.
     if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
         && let Some(problems) = json["problems"].as_array_mut()
     {

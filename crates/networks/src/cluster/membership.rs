@@ -168,11 +168,11 @@ fn is_unanswered_join(own: &Token) -> Result<bool, Error> {
 pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
     let has_contact = |status: &Status| status.hosts.iter().any(|host| host.alive);
     if wait_for_status(has_contact)?.is_some() {
-        return Ok(agent::status(true)?.0);
+        return agent::examine_hosts();
     }
 
     let seeds: Vec<String> = token.seeds.iter().map(ToString::to_string).collect();
-    let problems = agent::status(false)?.0.problems.into_iter().map(|problem| format!("; {}", problem.msg));
+    let problems = agent::status()?.problems.into_iter().map(|problem| format!("; {}", problem.msg));
     Err(Error::new(Code::TryAgain, format!("no response from {}{}", seeds.join(", "), problems.collect::<String>()))
         .with_details(format!(
             "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
@@ -312,5 +312,5 @@ fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<Option<Status>
     if status.is_some() {
         return Ok(status);
     }
-    Ok(Some(agent::status(false)?.0).filter(is_wanted))
+    Ok(Some(agent::status()?).filter(is_wanted))
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use cni::Error;
 use libcni::cache::{Attachment, Object};
 use libcni::configuration::NetworkConfig;
-use libcni::plugin_chain::{attach, detach};
+use libcni::plugin_chain::{IfnameState, attach, detach};
 use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
@@ -75,7 +75,8 @@ impl<'a> Connector<'a> {
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let has_interface = Sandbox::at(&attachment.netns).has_interface(&attachment.ifname)?;
-        let result = attach(self.runtime, network, attachment, has_interface)?;
+        let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
+        let result = attach(self.runtime, network, attachment, ifname_state)?;
 
         let ordered = GatewayOrder::of(attachment, &self.attachments).map_or(Ok(()), |order| order.apply());
         let finished = ordered.and_then(|()| finish(result.clone()));

@@ -4,7 +4,7 @@
 use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
-use model::Mac;
+use model::{Family, Mac};
 use serde_json::{Map, Value, json};
 
 use crate::new_network::{Conflist, EndpointSettings};
@@ -83,7 +83,7 @@ impl DriverOptions {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
         };
-        match self.sysctls.iter().find(disables_ipv6).filter(|_| has_family(network, true)) {
+        match self.sysctls.iter().find(disables_ipv6).filter(|_| has_family(network, Family::V6)) {
             None => Ok(()),
             Some((name, _)) => Err(Error::config(format!(
                 "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",

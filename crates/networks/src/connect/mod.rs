@@ -269,22 +269,27 @@ pub struct DisconnectOptions {
     pub may_be_deleted: bool,
 }
 
-/// Calls DEL, also if the sandbox is not connected. Returns the attachment, and whether it was saved.
+/// The result of [`disconnect`].
+#[derive(Debug)]
+pub struct Disconnected {
+    /// The attachment for which DEL was called.
+    pub attachment: Attachment,
+    /// Whether the sandbox was connected according to the saved results. If not, DEL has removed only stale state.
+    pub is_saved: bool,
+}
+
+/// Calls DEL, even if the sandbox is not connected.
 ///
 /// # Errors
 /// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that
 /// the command can be repeated.
-pub fn disconnect(
-    runtime: &Runtime,
-    selector: &Selector,
-    options: DisconnectOptions,
-) -> Result<(Attachment, bool), Error> {
+pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOptions) -> Result<Disconnected, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let _lock = lock(&target.sandbox.path)?;
     let attachments = runtime.attachments()?;
     let (attachment, is_saved) = match target.find_attachment(&attachments, "disconnect")? {
         Some(saved) => (saved, true),
-        None => (unsaved_attachment(runtime, &target, &attachments, !options.force && !options.may_be_deleted)?, false),
+        None => (unsaved_attachment(runtime, &target, &attachments, options)?, false),
     };
 
     match detach(runtime, &Locator::default().resolve(&attachment)) {
@@ -302,7 +307,7 @@ pub fn disconnect(
         let is_other = |other: &&Attachment| other.owner() != attachment.owner();
         name_files::update(runtime, &attachment.netns, attachments.iter().filter(is_other));
     }
-    Ok((attachment, is_saved))
+    Ok(Disconnected { attachment, is_saved })
 }
 
 /// The attachment for a DEL that removes anything that is left of a sandbox that is not connected.
@@ -310,8 +315,9 @@ fn unsaved_attachment(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
     attachments: &[Attachment],
-    must_exist: bool,
+    options: DisconnectOptions,
 ) -> Result<Attachment, Error> {
+    let must_exist = !options.force && !options.may_be_deleted;
     let config = match store::network(runtime, &target.network) {
         Ok(network) => network.bytes,
         Err(error) if must_exist => return Err(error),
@@ -332,11 +338,20 @@ fn unsaved_attachment(
     Ok(Attachment { config, ..target.attachment(ifname) })
 }
 
-/// Calls CHECK. Returns the attachment, and `false` if the network has `disableCheck`.
+/// The result of [`check`].
+#[derive(Debug)]
+pub struct Checked {
+    /// The attachment that the user has named.
+    pub attachment: Attachment,
+    /// Whether the plugins were called. They are not called if the network has `disableCheck`.
+    pub is_checked: bool,
+}
+
+/// Calls CHECK for the attachment that the user names.
 ///
 /// # Errors
 /// The first difference that a plugin finds. Code 3 if the sandbox is not connected.
-pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool), Error> {
+pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let attachments = runtime.attachments()?;
     let Some(attachment) = target.find_attachment(&attachments, "check")? else {
@@ -357,5 +372,5 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<(Attachment, bool
     }
     check_forwarding(runtime, &network)?;
     check_host_addresses(&network)?;
-    Ok((Attachment { netns: target.sandbox.path, ..attachment }, is_checked))
+    Ok(Checked { attachment: Attachment { netns: target.sandbox.path, ..attachment }, is_checked })
 }

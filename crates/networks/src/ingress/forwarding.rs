@@ -9,7 +9,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use model::errno::ENOENT;
-use model::{Kernel, Netns};
+use model::{Family, Kernel, Netns};
 use system::docker_start::must_delay_ipv6_forwarding;
 
 use crate::new_network::Conflist;
@@ -36,7 +36,7 @@ pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> 
 
 /// Enables IPv4 forwarding on all present and future links, if the host is the network's gateway.
 pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error> {
-    if !network.driver_conf().is_gateway() || is_internal(network) || !has_family(network, false) {
+    if !network.driver_conf().is_gateway() || is_internal(network) || !has_family(network, Family::V4) {
         return Ok(());
     }
 

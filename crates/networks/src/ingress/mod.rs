@@ -10,7 +10,7 @@ use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
-use libcni::plugin_chain::{attach, detach, join_errors};
+use libcni::plugin_chain::{IfnameState, attach, detach, join_errors};
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
@@ -84,7 +84,7 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     let attachment = empty_sandbox(network);
     let name = attachment.container_id.clone();
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
-    let joined = attach(runtime, network, &attachment, false).and_then(|result| {
+    let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
         // ADD takes for granted that the rules in the tables of others exist, if those of cnm do.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)

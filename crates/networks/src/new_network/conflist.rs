@@ -135,7 +135,7 @@ impl NewNetwork {
         let mut set = |key: &str, value: Value| drop(plugin.insert(key.to_owned(), value));
         set("type", json!(self.driver.plugin()));
         match self.driver {
-            Driver::Bridge => set("bridge", json!(bridge_name(&self.name, options.keys.contains_key("vlan")))),
+            Driver::Bridge => set("bridge", json!(bridge_name(&self.name, options))),
             Driver::Overlay => set("vni", json!(derived_vni(&self.name))),
             Driver::UnmanagedBridge => set("unmanaged", json!(true)),
             Driver::Macvlan | Driver::Ipvlan | Driver::Plugin(_) => {}
@@ -195,8 +195,9 @@ pub(crate) fn dns_plugin() -> Value {
 
 /// The name of the bridge of a network: `br-` and the short id, as in Docker. With a VLAN, it is shorter, because the
 /// gateway's interface has the number of the VLAN behind it: `br-4b5e57f.4094`.
-fn bridge_name(network: &str, has_vlan: bool) -> String {
-    format!("br-{}", &network_id(network)[..if has_vlan { 7 } else { 12 }])
+fn bridge_name(network: &str, options: &options::Options) -> String {
+    let digits = if options.keys.contains_key("vlan") { 7 } else { 12 };
+    format!("br-{}", &network_id(network)[..digits])
 }
 
 /// The VXLAN network identifier of an overlay. It follows from the name, so that the same command on each host creates

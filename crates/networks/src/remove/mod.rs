@@ -26,6 +26,15 @@ use crate::properties::has_pod_routes;
 use crate::remove::prune::{PruneOptions, Pruner, Report};
 use crate::{ingress, store};
 
+/// What a removal does if containers are still connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfInUse {
+    /// The removal fails.
+    Refuse,
+    /// `--force`: the removal continues, and the containers lose their connections.
+    Force,
+}
+
 /// Removes the networks that [`prune::unused_networks`] has found. Continues after a failure.
 ///
 /// # Errors
@@ -43,7 +52,7 @@ pub fn remove_unused(
         let report = if options.dry_run {
             Pruner::new(runtime, options, &network.name)?.prune_network(network)?
         } else {
-            remove_network(runtime, network, false)?
+            remove_network(runtime, network, IfInUse::Refuse)?
         };
         Ok(Report { is_network_removed: true, ..report })
     };
@@ -78,13 +87,12 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<bool, Error>
     Ok(definitions::forget(runtime, name))
 }
 
-/// Removes a network: its file, its links and its saved addresses. `force` disconnects its containers first. The caller
-/// has the lock of the configurations. Returns what belonged to deleted containers. Of an overlay that
-/// another program has, too, only the file is deleted.
+/// Removes a network: its file, its links and its saved addresses. Returns what belonged to deleted containers. If
+/// another engine has the same overlay, only the file is deleted. The caller has the lock of the configurations.
 ///
 /// # Errors
-/// If a container is connected and `force` is not set.
-pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result<Report, Error> {
+/// With [`IfInUse::Refuse`], if a container is connected.
+pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<Report, Error> {
     let name = &network.name;
     // `cnm connect` must not connect a container now.
     let _lock = lock_network(name, LockMode::Exclusive)?;
@@ -93,23 +101,23 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
         return Ok(Report::new(name));
     }
     if let Some(program) = multi_engine::other_engine(runtime, network)? {
-        disconnect_own_containers(runtime, network, force)?;
+        disconnect_own_containers(runtime, network, if_in_use)?;
         runtime.note(format!("{name} stays on this host, because {program} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
     ingress::remove_stale_sandbox(runtime, network)?;
-    if !force {
+    if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
     }
 
-    let options = PruneOptions { all: force, ..PruneOptions::default() };
+    let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
     // `disableGC` protects the containers of a network from GC, but here there are none, or they are to be
     // disconnected.
     let pruned =
         Pruner::new(runtime, &options, name)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
     let pruned = match pruned {
         // No container can be connected to a network whose configuration is invalid.
-        Err(error) if force || is_invalid_configuration(&error) => {
+        Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
             runtime.warn(error);
             Report::new(name)
         }
@@ -141,11 +149,11 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, force: bool) -
 
 /// Disconnects the containers that `cnm` has connected to an overlay that an engine has, too. The engine would take
 /// them for stale when it removes the network.
-fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, force: bool) -> Result<(), Error> {
+fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut own = runtime.attachments_to(&network.name)?;
     own.retain(|attachment| network_of(runtime, attachment).is_ok_and(|saved| saved.metadata.origin == Origin::Cnm));
     own.retain(|_| network.metadata.origin == Origin::Cnm);
-    if !force {
+    if if_in_use == IfInUse::Refuse {
         refuse_running(&network.name, &own)?;
     }
     let locator = Locator::default();

@@ -22,7 +22,7 @@ use crate::cluster::membership;
 use crate::cni_status::default_bridge;
 use crate::engines::multi_engine;
 use crate::remove::prune::{self, PruneOptions};
-use crate::remove::remove_network;
+use crate::remove::{IfInUse, remove_network};
 use crate::store;
 
 /// The directories with state that cnm creates when it needs them, and shares with runtimes and other plugins.
@@ -158,7 +158,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
         has_built_in_bridge |= default_bridge::is_replaceable(&network);
         if is_removed(&network) {
             let _lock = runtime.lock_configurations()?;
-            remove_network(runtime, &network, false)?;
+            remove_network(runtime, &network, IfInUse::Refuse)?;
             removed.push(network.name);
         }
     }

@@ -7,7 +7,7 @@ use cni::Error;
 use libcni::runtime::Runtime;
 
 use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
-use crate::remove::remove_network;
+use crate::remove::{IfInUse, remove_network};
 
 /// What [`follow`] has done.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) fn follow(runtime: &Runtime) -> Result<Followed, Error> {
     let _lock = runtime.lock_configurations()?;
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks) {
-        if let Err(error) = remove_network(runtime, &copy, false) {
+        if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
             followed.kept.push(error.context(format!("podman has removed the network {}, but", copy.name)));
         }
     }

@@ -9,14 +9,15 @@ use netfilter::GatewayRedirection;
 
 use crate::daemon_socket::Listener;
 
-/// Repairs the host, or only looks at it. Returns one sentence for each change.
-///
-/// # Errors
-/// If the rules or the links cannot be read or changed.
-pub fn repair(dry_run: bool) -> Result<Vec<String>, Error> {
-    if !dry_run {
-        return Ok(accept_advertisements()?.into_iter().chain(delete_stale_rules(&|_| true)?).collect());
-    }
+/// Repairs the host. Returns one sentence for each change.
+pub fn repair() -> Result<Vec<String>, Error> {
+    let mut changes = accept_advertisements()?;
+    changes.extend(delete_stale_rules(&|_| true)?);
+    Ok(changes)
+}
+
+/// Returns one sentence for each change that [`repair`] would make.
+pub fn plan_repair() -> Result<Vec<String>, Error> {
     let uplinks =
         find_uplinks_without_advertisements()?.map(|names| format!("{names} would accept router advertisements"));
     let stale = find_stale_rules()?.map(|users| format!("stale firewall rules would be deleted: {users}"));

@@ -7,24 +7,43 @@ use libcni::configuration::NetworkConfig;
 use super::findings::{Findings, Problem};
 use crate::cluster::definitions;
 
-/// Adds what concerns the overlays among `networks`. With `is_whole_host`, also the rest.
-pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], is_whole_host: bool) {
+/// Which of the cluster's problems are reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coverage {
+    /// All problems.
+    WholeHost,
+    /// The problems that can affect the examined networks.
+    OnlyNetworks,
+}
+
+/// Adds the agent's problems, and the unreachable hosts, for the overlays among `networks`.
+pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {
     let overlays: Vec<(Vni, &String)> =
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
     for problem in &status.problems {
         let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
-        if is_whole_host || problem.vni.is_none() || network.is_some() {
-            let found = Problem { network, host: problem.host.clone(), ..Problem::new(&problem.msg, &problem.details) };
-            findings.add(found, !problem.warning);
+        if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
+            let finding =
+                Problem { network, host: problem.host.clone(), ..Problem::new(&problem.msg, &problem.details) };
+            if problem.warning {
+                findings.warnings.push(finding);
+            } else {
+                findings.problems.push(finding);
+            }
         }
     }
 
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let shared = Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
         let with_containers = shared.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
-        if is_whole_host || !shared.is_empty() {
+        if coverage == Coverage::WholeHost || !shared.is_empty() {
             let network = with_containers.or(shared.first()).map(|(_, name)| (*name).clone());
-            findings.add(Problem { network, ..absence(host) }, with_containers.is_some());
+            let problem = Problem { network, ..absence(host) };
+            if with_containers.is_some() {
+                findings.problems.push(problem);
+            } else {
+                findings.warnings.push(problem);
+            }
         }
     }
 

@@ -39,26 +39,41 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
                 && process.shares_namespace("net")
         })
     });
-    daemons.push(examine_unit(findings, "cnm-repair.service", is_watching, false));
+    let name = "cnm-repair.service";
+    let state = if is_watching { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
+    daemons.push(Daemon { name, state });
     if has_systemd() && networks.iter().any(|network| network.metadata.origin == Origin::Docker) {
-        let unit = "cnm-overlay.socket";
-        daemons.push(examine_unit(findings, unit, systemctl(&["is-active", unit]).is_ok(), true));
+        let name = "cnm-overlay.socket";
+        let is_active = systemctl(&["is-active", name]).is_ok();
+        let state = if is_active { "running" } else { examine_inactive_unit(findings, name, Need::Required) };
+        daemons.push(Daemon { name, state });
     }
     findings.note("daemons", Ok(()));
     daemons
 }
 
-/// Reports a systemd unit that has failed, or that `is_required` for containers and does not run.
-fn examine_unit(findings: &mut Findings, name: &'static str, is_running: bool, is_required: bool) -> Daemon {
-    if is_running {
-        return Daemon { name, state: "running" };
-    }
+/// Whether containers need a systemd unit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Required,
+    Optional,
+}
 
+/// Returns the state of a systemd unit that does not run. Reports the unit if it has failed or is required.
+fn examine_inactive_unit(findings: &mut Findings, name: &str, need: Need) -> &'static str {
     let advice = format!("see `journalctl -u {name}`, and start it with: systemctl enable --now {name}");
     let Some(reason) = agent::failure_in_journal(name) else {
-        findings.problems.extend(is_required.then(|| Problem::new(format!("{name} is stopped"), advice)));
-        return Daemon { name, state: "stopped" };
+        if need == Need::Required {
+            findings.problems.push(Problem::new(format!("{name} is stopped"), advice));
+        }
+        return "stopped";
     };
-    findings.add(Problem::new(format!("{name} has failed: {reason}"), advice), is_required);
-    Daemon { name, state: "failed" }
+
+    let problem = Problem::new(format!("{name} has failed: {reason}"), advice);
+    if need == Need::Required {
+        findings.problems.push(problem);
+    } else {
+        findings.warnings.push(problem);
+    }
+    "failed"
 }

@@ -46,10 +46,6 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub(super) fn add(&mut self, problem: Problem, affects_containers: bool) {
-        if affects_containers { &mut self.problems } else { &mut self.warnings }.push(problem);
-    }
-
     /// Notes that a kind of things was examined, or why not.
     pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
         match result {

@@ -26,6 +26,7 @@ use serde::Serialize;
 use system::process::is_root;
 use system::progress;
 
+use self::cluster::Coverage;
 pub use self::daemons::Daemon;
 pub use self::findings::{Findings, Problem};
 use crate::cluster::{agent, definitions};
@@ -92,7 +93,11 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let is_its_file =
             |network: &NetworkConfig| network.is_from_cached_result && text.contains(&format!("{:?}", network.name));
         let problem = Problem::new(format!("{} cannot be used: {reason}", file.display()), "correct or delete it");
-        report.findings.add(problem, is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file));
+        if is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file) {
+            report.findings.problems.push(problem);
+        } else {
+            report.findings.warnings.push(problem);
+        }
     }
 
     let is_agent_down = report.add_cluster(&networks);
@@ -113,7 +118,12 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let error = if is_cut_off { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !is_cut_off && error.is_none();
         if let Some(error) = error {
-            findings.add(Problem::in_network(name, error), is_used(runtime, network, &attachments));
+            let problem = Problem::in_network(name, error);
+            if is_used(runtime, network, &attachments) {
+                findings.problems.push(problem);
+            } else {
+                findings.warnings.push(problem);
+            }
         }
         let unchecked = containers::examine(findings, runtime, name, &attachments);
 
@@ -199,8 +209,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
     if definitions::definition(&network).is_some() {
-        let (status, _) = agent::status(true)?;
-        cluster::examine(&mut findings, &status, std::slice::from_ref(&network), false);
+        let status = agent::examine_hosts()?;
+        cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
     findings.not_examined.push(OUT_OF_REACH.into());
     Ok(NetworkReport { network, has_status, findings, unchecked })
@@ -233,10 +243,10 @@ impl Report {
         let is_needed = Path::new(CONFIG_FILE).exists()
             || networks.iter().any(|network| definitions::definition(network).is_some())
             || matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_));
-        let state = match is_needed.then(|| agent::status(true)) {
+        let state = match is_needed.then(agent::examine_hosts) {
             None => "not needed",
-            Some(Ok((status, _))) => {
-                cluster::examine(&mut self.findings, &status, networks, true);
+            Some(Ok(status)) => {
+                cluster::examine(&mut self.findings, &status, networks, Coverage::WholeHost);
                 self.hosts = status.hosts;
                 "running"
             }
