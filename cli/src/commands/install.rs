@@ -1,5 +1,6 @@
 //! `cnm install`: puts the binaries where container runtimes and systemd search for them.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use agent_protocol::CONFIG_FILE;
@@ -40,95 +41,139 @@ pub(crate) fn install(
     arguments: &InstallArguments,
     units: &[(&str, &str)],
 ) -> Result<Output, Error> {
-    let InstallArguments { plugin_dir, bin_dir, driver_dir, unit_dir, root } = arguments;
-    if root.is_none() {
+    // With `--root`, the files are for an image or a package, and the running host is not changed.
+    let is_for_this_host = arguments.root.is_none();
+    if is_for_this_host {
         require_root()?;
     }
-    let mut installation = Installation::open(root.as_deref(), bin_dir)?;
-    let [plugin_dir, bin_dir, driver_dir, unit_dir] =
-        [plugin_dir, bin_dir, driver_dir, unit_dir].map(|directory| installation.locate(directory));
+    let mut installation = Installation::open(arguments.root.as_deref(), &arguments.bin_dir)?;
+    let (plugin_binary, plugin_names) = find_plugins()?;
+    let layout = Layout {
+        plugin_binary,
+        plugin_names: plugin_names.split_whitespace().collect(),
+        driver_names: DRIVERS.iter().map(|(name, _)| *name).collect(),
+        units,
+        plugin_dir: installation.locate(&arguments.plugin_dir),
+        bin_dir: installation.locate(&arguments.bin_dir),
+        driver_dir: installation.locate(&arguments.driver_dir),
+        unit_dir: installation.locate(&arguments.unit_dir),
+    };
+    let files = list_files(&installation, &layout)?;
 
-    let (plugins, names) = find_plugins()?;
-    let names: Vec<&str> = names.split_whitespace().collect();
-    let driver_names = DRIVERS.map(|(name, _)| name);
-    let mut items = vec![
-        // The plugin `dnsname` searches for the resolver beside the plugins. It comes first, because a plugin needs the
-        // resolver of its version.
-        Item::Binary { source: plugins.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
-        Item::Plugins { source: plugins.clone(), directory: &plugin_dir, names: &names },
-        Item::Drivers { source: plugins.with_file_name("cnm"), directory: &driver_dir, names: &driver_names },
+    if is_for_this_host {
+        install_and_activate(runtime, &mut installation, &layout, &files)
+    } else {
+        let backup_dirs = installation.install(&files)?;
+        Ok(summarize(&layout, &backup_dirs))
+    }
+}
+
+/// What is installed, and into which directories. The directories include `--root`.
+struct Layout<'a> {
+    /// The binary with all plugins. The other binaries to install are in the same directory.
+    plugin_binary: PathBuf,
+    plugin_names: Vec<&'a str>,
+    driver_names: Vec<&'a str>,
+    /// The name and the template of each systemd unit.
+    units: &'a [(&'a str, &'a str)],
+    plugin_dir: PathBuf,
+    bin_dir: PathBuf,
+    driver_dir: PathBuf,
+    unit_dir: PathBuf,
+}
+
+/// Returns the files in the order in which they are installed.
+fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
+    let Layout { plugin_binary, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir } = layout;
+    let mut files = vec![
+        // The plugin `dnsname` searches for the resolver beside the plugins. The resolver comes first, because the
+        // plugin needs a resolver of the same version.
+        Item::Binary { source: plugin_binary.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
+        Item::Plugins { source: plugin_binary.clone(), directory: plugin_dir, names: plugin_names },
+        Item::Drivers { source: plugin_binary.with_file_name("cnm"), directory: driver_dir, names: driver_names },
     ];
+
     for command in COMMANDS {
-        // `cargo install` may have put it there, or left out the agent.
-        let (source, path) = (plugins.with_file_name(command), bin_dir.join(command));
+        let source = plugin_binary.with_file_name(command);
+        let path = bin_dir.join(command);
+        // `cargo install` may have left out the agent, or put the command into `bin_dir` already.
         if source.exists() && !is_same_file(&source, &path) {
-            items.push(Item::Binary { source, path });
+            files.push(Item::Binary { source, path });
         }
     }
-    for (name, template) in units {
-        let [bin_dir, plugin_dir] = [&bin_dir, &plugin_dir].map(|directory| installation.without_root(directory));
-        items.push(Item::Text {
-            path: unit_dir.join(name),
-            text: units::with_directories(template, &bin_dir, &plugin_dir)?,
-        });
-    }
-    items.extend(documentation(&share_directory(&bin_dir)));
 
-    if root.is_none() {
-        // Only at the first installation: the administrator may disable them.
-        let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !unit_dir.join(unit).exists());
-        installation.pending_units().extend(new_units.map(String::from));
-        STATE_DIRECTORIES.into_iter().for_each(|directory| installation.record_missing(Path::new(directory)));
-    }
-    let previous_version = if root.is_none() { installed_version(&plugin_dir) } else { None };
-    let kept = installation.install(&items)?;
-
-    let unit_files: Vec<PathBuf> = units.iter().map(|(name, _)| unit_dir.join(name)).collect();
-    let json = json!({
-        "plugins": {"folder": plugin_dir, "names": names},
-        "drivers": {"folder": driver_dir, "names": driver_names},
-        "unit": unit_files[0],
-        "units": unit_files,
-        "kept": kept,
-    });
-    let mut output = Output::new(String::new(), json);
-    if root.is_none() {
-        let mut runtime = runtime.clone();
-        runtime.path.insert_str(0, &format!("{}:", plugin_dir.display()));
-        let upgraded = upgrade(&runtime, previous_version.as_deref())?;
-        output.text = upgraded.text + &start_units(&mut installation);
-        output.json["upgrade"] = upgraded.json;
-
-        let unit_names: Vec<&str> = units.iter().map(|(name, _)| *name).collect();
-        warn_of_hiding_files(
-            &[
-                hiding_files(hidden::COMMANDS, &bin_dir, &COMMANDS),
-                hiding_files(PLUGINS, &plugin_dir, &["bridge"]),
-                hiding_files(hidden::DRIVERS, &driver_dir, &driver_names),
-                hiding_files(hidden::UNITS, &unit_dir, &unit_names),
-            ]
-            .concat(),
-        );
+    let final_bin_dir = installation.without_root(bin_dir);
+    let final_plugin_dir = installation.without_root(plugin_dir);
+    for (name, template) in *units {
+        let text = units::with_directories(template, &final_bin_dir, &final_plugin_dir)?;
+        files.push(Item::Text { path: unit_dir.join(name), text });
     }
 
-    output.text += &format!("cnm {} is installed\n", env!("CARGO_PKG_VERSION"));
-    let parts = [
-        ("commands", &bin_dir),
-        ("CNI plugins", &plugin_dir),
-        ("podman's drivers", &driver_dir),
-        ("systemd units", &unit_dir),
-    ];
-    let backups = kept.iter().map(|directory| ("replaced plugins", directory));
-    output.text.extend(
-        parts.into_iter().chain(backups).map(|(part, directory)| format!("  {part:<18}{}\n", directory.display())),
-    );
-    if root.is_none() {
-        output.text += &next_step(&plugin_dir);
+    files.extend(documentation(&share_directory(bin_dir)));
+    Ok(files)
+}
+
+/// Installs the files, and switches the daemons, the systemd units and the running containers to them.
+fn install_and_activate(
+    runtime: &Runtime,
+    installation: &mut Installation,
+    layout: &Layout<'_>,
+    files: &[Item<'_>],
+) -> Result<Output, Error> {
+    // Enable a unit only at its first installation: the administrator may have disabled it since.
+    let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !layout.unit_dir.join(unit).exists());
+    installation.pending_units().extend(new_units.map(String::from));
+    for directory in STATE_DIRECTORIES {
+        installation.record_missing(Path::new(directory));
     }
+    let previous_version = installed_version(&layout.plugin_dir);
+    let backup_dirs = installation.install(files)?;
+
+    let mut runtime = runtime.clone();
+    runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
+    let upgraded = upgrade(&runtime, previous_version.as_deref())?;
+    let started = start_units(installation);
+    warn_of_hiding_files(layout);
+
+    let mut output = summarize(layout, &backup_dirs);
+    output.text = upgraded.text + &started + &output.text + &next_step(&layout.plugin_dir);
+    output.json["upgrade"] = upgraded.json;
     Ok(output)
 }
 
-fn warn_of_hiding_files(files: &[PathBuf]) {
+/// Describes where the files are. `backup_dirs` hold the plugins that the installation has replaced.
+fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
+    let mut parts = vec![
+        ("commands", &layout.bin_dir),
+        ("CNI plugins", &layout.plugin_dir),
+        ("podman's drivers", &layout.driver_dir),
+        ("systemd units", &layout.unit_dir),
+    ];
+    parts.extend(backup_dirs.iter().map(|directory| ("replaced plugins", directory)));
+    let mut text = format!("cnm {} is installed\n", env!("CARGO_PKG_VERSION"));
+    for (part, directory) in parts {
+        text += &format!("  {part:<18}{}\n", directory.display());
+    }
+
+    let unit_files: Vec<PathBuf> = layout.units.iter().map(|(name, _)| layout.unit_dir.join(name)).collect();
+    let json = json!({
+        "plugins": {"folder": layout.plugin_dir, "names": layout.plugin_names},
+        "drivers": {"folder": layout.driver_dir, "names": layout.driver_names},
+        "unit": unit_files[0],
+        "units": unit_files,
+        "kept": backup_dirs,
+    });
+    Output::new(text, json)
+}
+
+/// Warns if the shell, runtimes or systemd find the files of another installation first.
+fn warn_of_hiding_files(layout: &Layout<'_>) {
+    let unit_names: Vec<&str> = layout.units.iter().map(|(name, _)| *name).collect();
+    let mut files = hiding_files(hidden::COMMANDS, &layout.bin_dir, &COMMANDS);
+    files.extend(hiding_files(PLUGINS, &layout.plugin_dir, &["bridge"]));
+    files.extend(hiding_files(hidden::DRIVERS, &layout.driver_dir, &layout.driver_names));
+    files.extend(hiding_files(hidden::UNITS, &layout.unit_dir, &unit_names));
+
     if !files.is_empty() {
         let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         eprintln!(
