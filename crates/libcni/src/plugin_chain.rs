@@ -114,7 +114,9 @@ impl<'a> PluginChain<'a> {
                 Ok(next) => result = Some(next),
                 // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not
                 // necessary here: a plugin whose ADD fails has to clean up itself.
-                Err(error) if index == 0 && ifname_state == IfnameState::Taken => return Err(error),
+                Err(error) if index <= self.network.main_plugin_index() && ifname_state == IfnameState::Taken => {
+                    return Err(error);
+                }
                 Err(error) => {
                     return Err(with_del_errors(error, &self.del(&self.network.plugins[..=index], result.as_ref())));
                 }
@@ -267,4 +269,30 @@ fn with_del_errors(error: Error, del_errors: &[Error]) -> Error {
     let separator = if error.details.is_empty() { "" } else { "; " };
     let details = format!("{}{separator}undoing it failed, too: {}", error.details, failures.join("; "));
     error.with_details(details)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_driver_after_loopback_gets_no_del_for_an_interface_that_existed() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, script) in [("loopback", "echo {}"), ("bridge", r#"echo "$CNI_COMMAND" >>"$0.log"; exit 1"#)] {
+            let path = directory.path().join(name);
+            fs::write(&path, format!("#!/bin/sh\nread -r request\n{script}\n")).unwrap();
+            fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+        }
+        let mut runtime = Runtime::from_environment();
+        runtime.path = directory.path().display().to_string();
+        let list = br#"{"cniVersion": "1.0.0", "name": "web", "plugins": [{"type": "loopback"}, {"type": "bridge"}]}"#;
+        let network = NetworkConfig::from_saved(list, directory.path()).unwrap();
+
+        PluginChain::new(&runtime, &network, &Attachment::default()).unwrap().add(IfnameState::Taken).unwrap_err();
+
+        assert_eq!(fs::read_to_string(directory.path().join("bridge.log")).unwrap(), "ADD\n");
+    }
 }
