@@ -45,6 +45,8 @@ pub enum PluginKind {
     Overlay,
     /// cnm's `host-local` under its second name, `host-local-ipam`.
     HostLocalIpam,
+    /// Another project's driver that connects several hosts, such as flannel or Calico.
+    ForeignMultiHost,
     /// Any other plugin.
     Other,
 }
@@ -74,6 +76,15 @@ impl PluginKind {
             "vlan" => Self::Vlan,
             "vxlan-overlay" => Self::Overlay,
             "host-local-ipam" => Self::HostLocalIpam,
+            "antrea"
+            | "calico"
+            | "cilium-cni"
+            | "flannel"
+            | "kube-ovn"
+            | "overlay"
+            | "ovn-k8s-cni-overlay"
+            | "romana"
+            | "weave-net" => Self::ForeignMultiHost,
             _ => Self::Other,
         }
     }

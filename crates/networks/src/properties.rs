@@ -9,19 +9,6 @@ pub(crate) const DEFAULT_IFNAME: &str = "eth0";
 
 /// Docker's name of its own IPAM driver.
 pub const DEFAULT_IPAM: &str = "default";
-/// Plugins whose networks connect several hosts. Their scope is "cluster", that of others "local".
-const CLUSTER_DRIVERS: [&str; 10] = [
-    "vxlan-overlay",
-    "overlay",
-    "flannel",
-    "calico",
-    "cilium-cni",
-    "weave-net",
-    "antrea",
-    "kube-ovn",
-    "ovn-k8s-cni-overlay",
-    "romana",
-];
 
 /// Docker's name of the network's driver. For plugins that Docker does not have, the name of the first plugin.
 pub fn driver(network: &NetworkConfig) -> &str {
@@ -39,7 +26,11 @@ pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
 
 /// `cluster` if the network connects several hosts, otherwise `local`.
 pub fn scope(network: &NetworkConfig) -> &'static str {
-    if CLUSTER_DRIVERS.contains(&network.main_plugin().name.as_str()) { "cluster" } else { "local" }
+    if matches!(network.main_plugin().kind(), PluginKind::Overlay | PluginKind::ForeignMultiHost) {
+        "cluster"
+    } else {
+        "local"
+    }
 }
 
 /// Whether the network is not connected to others.

@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::runtime::{Runtime, lock_network};
+use libcni::views::IpamConf;
 use model::interface::first_address;
 use model::{Driver, LockMode};
 use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
@@ -86,7 +87,9 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let overlay: Overlay = plugin::read_driver(&reservation)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
-    let result = HostLocal.add(&reservation.with_ipam(only_subnet(ipam, subnet)?))?;
+    // Docker asks for IPv4 and IPv6 addresses separately.
+    let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
+    let result = HostLocal.add(&reservation.with_ipam(ipam))?;
     let address = result.ips.first().map(|ip| ip.address.addr());
     let address = address.ok_or_else(|| Error::internal(format!("host-local has no address of {subnet}")))?;
     Ok(json!({"Address": with_prefix(address, subnet)}))
@@ -175,18 +178,6 @@ fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpA
         network: network.name.clone(),
         version: network.known_version()?,
     })
-}
-
-/// Leaves only the ranges of one subnet: Docker asks for IPv4 and IPv6 addresses separately.
-fn only_subnet(mut ipam: Json, subnet: IpNet) -> Result<Json, Error> {
-    let is_of_subnet = |set: &Node<'_>| {
-        let ranges = set.as_list().unwrap_or_default();
-        ranges.iter().any(|range| range.cidr("subnet").is_ok_and(|other| other == Some(subnet)))
-    };
-    let sets = Node::root(&ipam).list("ranges")?;
-    let sets = sets.iter().filter(|set| is_of_subnet(set)).map(|set| set.value().clone()).collect();
-    ipam.set("ranges", Json::Array(sets));
-    Ok(ipam)
 }
 
 fn with_prefix(address: IpAddr, subnet: IpNet) -> String {

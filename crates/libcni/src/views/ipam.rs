@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
+use cni::Error;
+use cni::json::{Json, Node};
 use ipnet::IpNet;
 
 use crate::configuration::{NetworkConfig, Plugin};
@@ -121,6 +122,20 @@ impl<'a> IpamConf<'a> {
             return Vec::new();
         }
         self.0.list("addresses").unwrap_or_default().iter().filter_map(read_static_address).collect()
+    }
+
+    /// Returns a copy of the object whose list `ranges` has only the range sets of one subnet.
+    pub fn with_only_subnet(&self, subnet: IpNet) -> Result<Json, Error> {
+        let mut sets = Vec::new();
+        for set in self.0.list("ranges")? {
+            let ranges = set.as_list().unwrap_or_default();
+            if ranges.iter().any(|range| range.cidr("subnet").is_ok_and(|other| other == Some(subnet))) {
+                sets.push(set.value().clone());
+            }
+        }
+        let mut ipam = self.0.value().clone();
+        ipam.set("ranges", Json::Array(sets));
+        Ok(ipam)
     }
 
     /// Returns the range that is written directly in `ipam`, followed by the ranges in the list `ranges`.

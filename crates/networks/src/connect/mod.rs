@@ -35,7 +35,7 @@ use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::INTERFACE_PREFIX;
-use crate::properties::{DEFAULT_IFNAME, driver};
+use crate::properties::DEFAULT_IFNAME;
 use crate::{held_ports, store};
 
 /// The options of `docker network connect`.
@@ -130,7 +130,7 @@ fn check_none(
     network: &NetworkConfig,
     attachments: &[Attachment],
 ) -> Result<(), Error> {
-    let is_none = |network: &NetworkConfig| driver(network) == "null";
+    let is_none = |network: &NetworkConfig| network.main_plugin().kind() == PluginKind::Null;
     let mut others =
         attachments.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
     let conflict =

@@ -13,8 +13,7 @@ use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, name_option};
-use crate::new_network::{Driver, NewSubnet, dns_plugin};
-use crate::new_network::{Families, mtu};
+use crate::new_network::{Driver, Families, NewSubnet, dns_plugin, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
 /// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an

@@ -5,6 +5,7 @@
 //! the same ones, and a bridge keeps cnm's mark after `cnm uninstall --restore-plugins`. So the installed plugins
 //! decide.
 
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::RuleOwnerId;
 
@@ -16,9 +17,9 @@ const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 /// Whether the DEL of another project's plugin may be deleting a user's rules.
 pub(super) fn is_foreign(runtime: &Runtime, user: &RuleOwnerId) -> bool {
     let RuleOwnerId::Container(owner) = user else { return false };
-    let mut kinds = PLUGINS_WITH_CHAINS.to_vec();
+    let mut names = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {
-        kinds.retain(|kind| network.plugins.iter().any(|plugin| plugin.name == *kind));
+        names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
     }
-    kinds.iter().any(|kind| runtime.find_foreign_plugin(kind).is_some())
+    names.iter().any(|name| runtime.find_foreign_plugin(name).is_some())
 }

@@ -9,8 +9,7 @@ use libcni::runtime::{is_rootless_podman, state_directory};
 use model::interface::first_address;
 use serde::Deserialize;
 
-use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, Route};
-use crate::new_network::{Families, IpamDriver};
+use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 
 /// The metric of routes in podman's own bridge networks.
 const METRIC: u32 = 100;
