@@ -11,7 +11,7 @@ use libcni::sandbox::short_name;
 use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
-use networks::remove::{IfInUse, check_removable, remove_network, remove_without_file};
+use networks::remove::{IfInUse, OverlayRemoval, check_removable, remove_network, remove_without_file};
 use networks::store::{self, podman::is_here};
 use networks::text::readable::Readable;
 use serde_json::{Value, json};
@@ -41,8 +41,10 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
             // `ls` lists the overlays of other hosts, so a script may pass one.
             Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
                 match remove_without_file(runtime, &name) {
-                    Ok(true) => eprintln!("note: {argument} exists only on other hosts; remove it there"),
-                    Ok(false) => removed.push(argument),
+                    Ok(OverlayRemoval::OnlyThisHost) => {
+                        eprintln!("note: {argument} exists only on other hosts; remove it there")
+                    }
+                    Ok(OverlayRemoval::Complete) => removed.push(argument),
                     Err(error) => errors.push(error),
                 }
                 continue;

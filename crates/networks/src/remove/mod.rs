@@ -74,17 +74,27 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
         .with_details(format!("remove it with `{command} network rm {name}`")))
 }
 
+/// How far [`remove_without_file`] has removed an overlay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OverlayRemoval {
+    /// No host has the overlay any more.
+    Complete,
+    /// Other hosts still have the overlay, or `overlay-agent` did not answer.
+    OnlyThisHost,
+}
+
 /// Removes an overlay that has no file on this host: the host subnets that are left here, and the definition in the
-/// cluster. Returns whether other hosts have it still.
+/// cluster.
 ///
 /// # Errors
 /// If a container is connected to it. Its file is in another directory then.
-pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<bool, Error> {
+pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemoval, Error> {
     if let Some(Owner { container, .. }) = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
     {
         return Err(Error::config(format!("network {name} is used by {container}")).with_details("stop it first"));
     }
-    Ok(definitions::forget(runtime, name))
+    let is_on_other_hosts = definitions::forget(runtime, name);
+    Ok(if is_on_other_hosts { OverlayRemoval::OnlyThisHost } else { OverlayRemoval::Complete })
 }
 
 /// Removes a network: its file, its links and its saved addresses. Returns what belonged to deleted containers. If

@@ -66,8 +66,12 @@ pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<
     let (networks, mut containers) = (store::networks(runtime)?, Vec::new());
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
         let endpoint = locator.locate(attachment);
-        let has_ports = firewall.has_ports_in_nftables(&attachment.owner())?;
-        if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && !has_ports) {
+        let ports = if firewall.has_ports_in_nftables(&attachment.owner())? {
+            Ports::InCnmTables
+        } else {
+            Ports::NoneOrElsewhere
+        };
+        if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && ports == Ports::NoneOrElsewhere) {
             continue;
         }
 
@@ -79,7 +83,7 @@ pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<
                     "its network driver is removed, so its runtime can neither disconnect it nor free its ports".into(),
                 ]
             }
-            Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, has_ports),
+            Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, ports),
             Err(error) => vec![error.to_string()],
         };
         containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
@@ -102,6 +106,13 @@ pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<
     let networks_to_change = needs.filter(|(_, reasons)| !reasons.is_empty()).collect();
     let (handed_over, to_restart) = containers.into_iter().partition(|container| container.reasons.is_empty());
     Ok(RevertReport { handed_over, to_restart, networks_to_change })
+}
+
+/// Where a container's published ports are. The reference `portmap` cannot delete them from cnm's nftables tables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ports {
+    InCnmTables,
+    NoneOrElsewhere,
 }
 
 /// The plugins that runtimes call from now on.
@@ -170,7 +181,7 @@ impl Successors<'_> {
         firewall: &mut HostFirewall,
         network: &NetworkConfig,
         attachment: &Attachment,
-        has_ports: bool,
+        ports: Ports,
     ) -> Vec<String> {
         // A runtime may have chosen another one of `cniVersions` than cnm would.
         let version = attachment.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
@@ -191,7 +202,7 @@ impl Successors<'_> {
             let converted = match plugin.kind() {
                 PluginKind::Bridge | PluginKind::Ptp => convert_masquerading(firewall, plugin, attachment)
                     .map_err(|error| format!("its masquerading was not handed over: {error}")),
-                PluginKind::Portmap if has_ports => {
+                PluginKind::Portmap if ports == Ports::InCnmTables => {
                     convert_ports(self.runtime, firewall, network, plugin, &program, attachment)
                         .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
                 }
