@@ -16,9 +16,9 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use serde_json::Value;
 
-use crate::mounts;
 use crate::process::{Finished, Running};
-use crate::root::Root;
+use crate::topology::mounts;
+use crate::topology::root::Root;
 
 /// `PATH` of all programs that tests start.
 pub(crate) const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

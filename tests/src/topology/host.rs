@@ -12,8 +12,8 @@ use std::{fs, thread};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::namespace::SEARCH_PATH;
 use crate::process::install_hint;
+use crate::topology::namespace::SEARCH_PATH;
 use crate::{AddResult, Call, Conf, Namespace, Outcome, Plugins, Root, Sandbox, Snapshot, eventually};
 
 /// The addresses of [`Host::outside`]: IPv4 and IPv6.

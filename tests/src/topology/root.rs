@@ -7,8 +7,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::{chdir, pivot_root};
 
 use crate::Plugins;
-use crate::mounts::{DIRECTORIES, mount_new};
-use crate::plugins::target_directory;
+use crate::calls::plugins::target_directory;
+use crate::topology::mounts::{DIRECTORIES, mount_new};
 
 /// Directories of the machine that are visible under the same path in the new root file system. [`Host`](crate::Host)
 /// mounts what must not be shared.
