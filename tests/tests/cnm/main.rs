@@ -4,40 +4,19 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a failed test")]
 
-mod connect;
-mod containers;
-mod create;
-mod damaged_state;
-mod demo;
-mod docker_commands;
+mod command_line;
 mod documents;
+mod endpoints;
 mod examples;
-mod graph;
-mod install;
-mod install_faults;
-mod later_uplink;
+mod installation;
 mod many_containers;
 mod neighbours;
+mod networks;
 mod options;
 mod other_firewalls;
-mod output;
-mod overlay;
-mod overlay_example;
 mod ownership;
-mod plugin_choice;
 mod prune;
-mod prune_other_runtimes;
-mod prune_without_configuration;
-mod remove;
 mod repair;
-mod runtimes;
-mod sandboxes;
-mod saved_results;
-mod saved_rules;
 mod scripts;
 mod status;
 mod test_host;
-mod unknown_keys;
-mod watch;
-mod way_back;
-mod without_root;

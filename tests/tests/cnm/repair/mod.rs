@@ -1,5 +1,9 @@
 //! `cnm repair`, with the real plugins.
 
+mod damaged_state;
+mod saved_rules;
+mod watch;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::output::COMMANDS;
+use crate::command_line::output::COMMANDS;
 use crate::test_host::TestHost;
 
+mod demo;
+mod overlay;
 mod vm;
 
 pub(crate) fn directory() -> PathBuf {

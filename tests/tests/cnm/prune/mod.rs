@@ -1,5 +1,8 @@
 //! `cnm prune NETWORK` and `cnm status`.
 
+mod other_runtimes;
+mod without_configuration;
+
 use serde_json::{Value, json};
 
 use crate::test_host::TestHost;

@@ -6,7 +6,7 @@ mod slow {
     use cnm_tests::{Host, Lan, Plugins, eventually};
     use serde_json::{Value, json};
 
-    use crate::install::isolate_installation;
+    use crate::installation::install::isolate_installation;
 
     /// A host on which cnm has replaced the reference plugins in `/opt/cni/bin`.
     fn host_with_replaced_plugins() -> Host {

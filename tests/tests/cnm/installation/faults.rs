@@ -6,7 +6,7 @@ mod slow {
 
     use cnm_tests::{Finished, Host};
 
-    use crate::install::isolate_installation;
+    use crate::installation::install::isolate_installation;
 
     /// The system calls that change files.
     const CALLS: &str = "mkdir,mkdirat,linkat,rename,renameat,renameat2,unlink,unlinkat,rmdir,fsync";
@@ -121,8 +121,8 @@ mod slow {
     /// Calls the scripts as dpkg does: `postrm abort-install` after a failure of `preinst`.
     fn assert_package_scripts_survive_faults(host: &Host) {
         for (name, text) in [
-            ("preinst", include_str!("../../../packaging/debian/preinst")),
-            ("postrm", include_str!("../../../packaging/debian/postrm")),
+            ("preinst", include_str!("../../../../packaging/debian/preinst")),
+            ("postrm", include_str!("../../../../packaging/debian/postrm")),
         ] {
             write_script(host, &format!("/run/{name}"), text);
         }

@@ -1,0 +1,6 @@
+//! Which commands `cnm` accepts, from which users, and what it prints.
+
+mod docker_commands;
+mod graph;
+pub(crate) mod output;
+mod without_root;

@@ -1,0 +1,6 @@
+//! Installing and uninstalling cnm, also on hosts that have the reference plugins.
+
+mod faults;
+mod install;
+mod plugin_choice;
+mod restore_plugins;

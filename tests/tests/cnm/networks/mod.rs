@@ -1,0 +1,7 @@
+//! Creating, configuring and removing networks.
+
+mod create;
+mod later_uplink;
+mod overlay;
+mod remove;
+mod unknown_keys;
