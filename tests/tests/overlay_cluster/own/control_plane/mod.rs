@@ -2,34 +2,20 @@
 
 mod agent;
 mod chaos;
-mod commands;
 mod containers;
 mod definitions;
-mod distance;
-mod firewalls;
+mod disturbances;
 mod frr;
-mod getting_started;
-mod healing;
-mod host_changes;
+mod hosts;
 pub(super) mod ingress;
-mod ingress_before_agent;
-mod ingress_faults;
-mod ingress_speed;
-mod ingress_updates;
-mod keys;
 mod limits;
 mod members;
-mod membership;
 mod names;
-mod obstacles;
-mod parts;
 mod random;
 mod released;
 mod scale;
 mod soak;
-mod state;
 mod status;
-mod tunnel_address;
 
 use std::net::IpAddr;
 use std::panic::resume_unwind;

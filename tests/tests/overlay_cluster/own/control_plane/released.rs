@@ -5,8 +5,8 @@ use cnm_tests::connectivity::NamedServer;
 use cnm_tests::{Plugins, eventually};
 
 use super::Fabric;
+use super::ingress::updates::wait_for_closed_ports;
 use super::ingress::{Service, portmap};
-use super::ingress_updates::wait_for_closed_ports;
 use super::limits::assert_aliases_hide_no_container;
 
 #[test]

@@ -8,7 +8,7 @@ mod scale {
 
     use cnm_tests::{Watcher, eventually};
 
-    use super::super::healing::start_dhcp_server;
+    use super::super::disturbances::healing::start_dhcp_server;
     use super::super::members::{Member, two_members};
 
     const DAEMONS: [&str; 4] = ["overlay-agent", "cnm-resolver", "dhcp daemon", "repair --watch"];

@@ -8,10 +8,10 @@ use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::{Namespace, Sandbox, eventually};
 use serde_json::json;
 
-use super::ingress::PORT;
+use crate::own::control_plane::ingress::PORT;
 
 /// Hosts that have the network `shop`, and no container.
-pub(super) fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
+pub(crate) fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
     let cluster = Cluster::build(Plan::hosts(hosts).switched());
     let agents = Agents::start(&cluster);
     for host in cluster.hosts() {
@@ -22,7 +22,7 @@ pub(super) fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
 
 /// Connects a container that publishes its port 80 as these ports of all hosts, with TCP and UDP.
 #[track_caller]
-pub(super) fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16>) -> (NamedServer, Sandbox) {
+pub(crate) fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16>) -> (NamedServer, Sandbox) {
     let sandbox = host.sandbox(name);
     let mappings =
         |port| ["tcp", "udp"].map(|protocol| json!({"hostPort": port, "containerPort": 80, "protocol": protocol}));
@@ -31,12 +31,12 @@ pub(super) fn start(host: &Node, name: &str, ports: impl IntoIterator<Item = u16
     (NamedServer::start(&sandbox, 80, name), sandbox)
 }
 
-pub(super) fn port_of(host: &Node) -> SocketAddr {
+pub(crate) fn port_of(host: &Node) -> SocketAddr {
     SocketAddr::new(host.address(Family::V4, 0), PORT)
 }
 
 #[track_caller]
-pub(super) fn assert_answers(client: &Namespace, target: SocketAddr, name: &str) {
+pub(crate) fn assert_answers(client: &Namespace, target: SocketAddr, name: &str) {
     for udp in [false, true] {
         eventually(&format!("{name} answers {} at {target}", client.label()), || match ask(client, target, udp) {
             answer if answer.starts_with(name) => Ok(()),

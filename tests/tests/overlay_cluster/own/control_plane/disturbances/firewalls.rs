@@ -5,9 +5,9 @@ use cnm_tests::connectivity::ask;
 use cnm_tests::{Firewalld, Pings, eventually};
 use serde_json::json;
 
-use super::Fabric;
-use super::ingress::PORT;
-use super::ingress_faults::{assert_answers, port_of, start};
+use crate::own::control_plane::Fabric;
+use crate::own::control_plane::ingress::PORT;
+use crate::own::control_plane::ingress::faults::{assert_answers, port_of, start};
 
 /// Like a security group that opens only the documented UDP ports.
 fn drop_icmp(fabric: &Fabric<Agents>) {

@@ -2,7 +2,7 @@
 
 use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Plan};
 
-use super::Fabric;
+use crate::own::control_plane::Fabric;
 
 /// A key that the other hosts do not have.
 const OTHER_KEY: &str = "b3RoZXIgb3RoZXIgb3RoZXIgb3RoZXIgb3RoZXIgb3Q=";

@@ -2,7 +2,7 @@
 
 use cnm_tests::{Lan, Watcher, eventually};
 
-use super::members::{Member, add_private_link, two_members, wait_until_reached};
+use crate::own::control_plane::members::{Member, add_private_link, two_members, wait_until_reached};
 
 /// The tunnel address of a host's only VXLAN device.
 fn tunnel_address(host: &Member) -> String {

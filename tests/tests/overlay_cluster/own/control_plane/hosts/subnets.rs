@@ -6,7 +6,7 @@ use cnm_tests::Conf;
 use cnm_tests::cluster::{Agents, Cluster, Family, Overlay, Plan};
 use serde_json::json;
 
-use super::{Container, Fabric};
+use crate::own::control_plane::{Container, Fabric};
 
 #[test]
 fn two_hosts_cannot_assign_the_same_addresses() {

@@ -1,6 +1,6 @@
 //! Other programs on a host that hinder an overlay are named.
 
-use super::members::two_members;
+use crate::own::control_plane::members::two_members;
 
 #[test]
 fn a_probe_of_an_ingress_port_that_the_firewall_blocks_is_reported() {

@@ -3,7 +3,7 @@
 use cnm_tests::eventually;
 use serde_json::Value;
 
-use super::members::{Member, two_members, wait_until_reached};
+use crate::own::control_plane::members::{Member, two_members, wait_until_reached};
 
 const CONFIGURATION: &str = "/etc/overlay-agent.toml";
 

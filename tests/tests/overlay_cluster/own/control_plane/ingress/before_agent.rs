@@ -5,7 +5,7 @@ use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::eventually;
 use serde_json::json;
 
-use super::ingress::PORT;
+use crate::own::control_plane::ingress::PORT;
 
 #[test]
 fn the_command_after_the_agent_publishes_the_port_on_all_hosts() {

@@ -1,5 +1,10 @@
 //! Ports that are published on every host, with the client's address.
 
+mod before_agent;
+pub(crate) mod faults;
+mod speed;
+pub(crate) mod updates;
+
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};

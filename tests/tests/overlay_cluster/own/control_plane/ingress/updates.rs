@@ -10,9 +10,9 @@ use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::eventually;
 use serde_json::json;
 
-use super::ingress::PORT;
-use super::ingress::{Service, answer, portmap};
-use super::ingress_faults::{create_network, port_of, start};
+use crate::own::control_plane::ingress::PORT;
+use crate::own::control_plane::ingress::faults::{create_network, port_of, start};
+use crate::own::control_plane::ingress::{Service, answer, portmap};
 
 /// Opens a connection. The client may repeat its SYN several times.
 fn connect(service: &Service, target: SocketAddr) -> std::io::Result<TcpStream> {
@@ -21,7 +21,7 @@ fn connect(service: &Service, target: SocketAddr) -> std::io::Result<TcpStream> 
 
 /// Waits until the agent of a host knows how many ports are closed. Each container has one in each family.
 #[track_caller]
-pub(super) fn wait_for_closed_ports(service: &Service, host: usize, count: usize) {
+pub(in crate::own::control_plane) fn wait_for_closed_ports(service: &Service, host: usize, count: usize) {
     eventually(&format!("{count} ports are closed"), || {
         let status = service.fabric.plane.status(service.fabric.host(host)).to_string();
         if status.matches(r#""closed":true"#).count() == count { Ok(()) } else { Err(status) }

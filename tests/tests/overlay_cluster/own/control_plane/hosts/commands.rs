@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use cnm_tests::{Lan, eventually};
 use serde_json::Value;
 
-use super::members::{Member, two_members, wait_until_reached};
+use crate::own::control_plane::members::{Member, two_members, wait_until_reached};
 
 #[test]
 fn two_commands_make_a_cluster_and_its_overlay_is_created_once() {

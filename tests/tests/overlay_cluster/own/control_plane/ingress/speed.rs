@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use cnm_tests::cluster::Family;
 use cnm_tests::{Namespace, Sandbox, eventually};
 
-use super::ingress::Service;
+use crate::own::control_plane::ingress::Service;
 
 const ROUNDS: usize = 5;
 const TIME: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Family, Node, Overlay, Plan
 use cnm_tests::{Conf, eventually};
 use serde_json::Value;
 
-use super::Fabric;
+use crate::own::control_plane::Fabric;
 
 /// What `cnm overlay` of a host shows about another one.
 fn shown(agents: &Agents, host: &Node, name: &str) -> Value {

@@ -2,9 +2,9 @@
 
 use cnm_tests::{Lan, eventually};
 
-use super::members::Member;
+use crate::own::control_plane::members::Member;
 
-const GETTING_STARTED: &str = include_str!("../../../../../docs/getting-started.md");
+const GETTING_STARTED: &str = include_str!("../../../../../../docs/getting-started.md");
 
 /// Runs the shell blocks of `text` line by line, on the first host unless a block begins with `# host 2`.
 #[track_caller]

@@ -9,7 +9,7 @@ use cnm_tests::cluster::Node;
 use cnm_tests::eventually;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
-use super::names::Hosts;
+use crate::own::control_plane::names::Hosts;
 
 /// Longer than a near host has to answer a ping.
 const ROUND_TRIP: Duration = Duration::from_millis(1300);

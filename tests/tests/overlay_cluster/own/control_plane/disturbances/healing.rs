@@ -6,13 +6,13 @@ use std::time::Instant;
 use cnm_tests::{Lan, Running, Sandbox, Watcher, eventually};
 use nix::sys::signal::Signal;
 
-use super::members::{Member, add_private_link, two_members};
+use crate::own::control_plane::members::{Member, add_private_link, two_members};
 
 const RESOLVER: [u8; 4] = [127, 0, 0, 11];
 const LEASES: &str = "/run/dnsmasq.leases";
 
 /// Starts the router's DHCP server. Its clients renew every four seconds.
-pub(super) fn start_dhcp_server(lan: &Lan, first: u8) -> Running {
+pub(crate) fn start_dhcp_server(lan: &Lan, first: u8) -> Running {
     let arguments = format!(
         "--no-daemon --log-facility=/dev/null --quiet-dhcp --conf-file=/dev/null --port=0 --interface=eth0 --bind-interfaces --no-ping --user=root \
          --dhcp-range=10.1.2.{first},10.1.2.{},2m --dhcp-leasefile={LEASES} --dhcp-authoritative \

@@ -1,0 +1,9 @@
+//! How hosts form a cluster: joining and leaving, keys, tunnel addresses and host subnets.
+
+mod changes;
+mod commands;
+mod getting_started;
+mod keys;
+mod membership;
+mod subnets;
+mod tunnel_address;
