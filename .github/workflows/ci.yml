@@ -59,7 +59,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests of upgrades build released commits. The commands of the README must work without them.
+          # The tests of upgrades build earlier releases. The commands of the README must work without them.
           fetch-depth: ${{ matrix.targets == 'demo test' && 1 || 0 }}
       # For scripts/kubernetes and scripts/tool.
       - uses: mamba-org/setup-micromamba@v2
@@ -73,7 +73,7 @@ jobs:
         with:
           path: target/registry
           key: registry-${{ hashFiles('Cargo.lock') }}
-      - name: Cache the binaries of released commits
+      - name: Cache the binaries of earlier releases
         if: matrix.targets == 'test-slow' || matrix.targets == 'test-vm'
         uses: actions/cache@v4
         with:

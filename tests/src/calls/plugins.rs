@@ -62,16 +62,16 @@ impl Plugins {
         Self { directory: directory.into() }
     }
 
-    /// The binaries of a released commit, in the directory `CNM_RELEASED`.
+    /// The binaries of a released version, in the directory `CNM_RELEASED`.
     ///
     /// # Panics
     /// If it is not set.
     #[must_use]
     #[track_caller]
-    pub fn released(commit: &str) -> Self {
+    pub fn released(version: &str) -> Self {
         let releases = env::var_os("CNM_RELEASED")
             .expect("CNM_RELEASED is not set: a test with released binaries belongs in a module `released`, which `make test-slow` runs");
-        Self { directory: Path::new(&releases).join(commit) }
+        Self { directory: Path::new(&releases).join(version) }
     }
 
     /// Copies the binaries to a directory of a host, as `cargo install` leaves them.

@@ -97,24 +97,24 @@ fn the_package_has_the_version_of_the_binaries() {
 }
 
 #[test]
-fn an_upgrade_from_22bfaad_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("22bfaad");
+fn an_upgrade_from_0_1_0_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("0.1.0");
 }
 
 #[test]
-fn an_upgrade_from_a10c115d_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("a10c115d");
+fn an_upgrade_from_0_2_0_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("0.2.0");
 }
 
 #[test]
-fn an_upgrade_from_6aecbf49_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("6aecbf49");
+fn an_upgrade_from_0_3_0_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("0.3.0");
 }
 
-fn assert_daemons_are_replaced(commit: &str) {
+fn assert_daemons_are_replaced(version: &str) {
     const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
     let host = hosts_with_package().last().expect("Debian 13");
-    Plugins::released(commit).copy_to(&host, "/root/old");
+    Plugins::released(version).copy_to(&host, "/root/old");
     // Agents before 0.3.0 do not signal that they are ready.
     host.run(&format!("sed -i /^Type=notify/d {UNIT}"));
     host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
@@ -128,7 +128,7 @@ fn assert_daemons_are_replaced(commit: &str) {
         systemd.try_run("cnm overlay").status.success().then_some(()).ok_or_else(String::new)
     });
     users.connect(|line| systemd.run(&format!("cnm {line}")));
-    // Like the unit of 1d1cf5d.
+    // Like the unit of 0.1.0-beta.
     systemd.run(&format!("sed -i /^StateDirectory/d {UNIT}"));
     systemd.run("systemctl daemon-reload");
 

@@ -55,7 +55,7 @@ fn repair_restores_the_order_of_add() {
     }
 }
 
-/// 22bfaad puts the default route of every second network behind that of the first one.
+/// 0.1.0 puts the default route of every second network behind that of the first one.
 #[test]
 fn check_and_repair_leave_a_route_behind_the_first_network_alone() {
     let host = Host::new();

@@ -293,7 +293,7 @@ fn plugins_accept_every_option() {
     drop(outside);
 }
 
-/// 1d1cf5d could create it.
+/// 0.1.0-beta could create it.
 #[test]
 fn an_existing_network_default_can_be_ignored() {
     let host = TestHost::new();

@@ -168,7 +168,7 @@ mod released {
 
     #[test]
     fn upgrade_moves_the_accept_rules_and_keeps_allowed_connections() {
-        let old = Plugins::released("a10c115d");
+        let old = Plugins::released("0.2.0");
         for site in Site::all() {
             site.drop_by_policy();
             site.ban();

@@ -5,12 +5,9 @@ use serde_json::json;
 
 use super::{BANNED, Firewall, SETTINGS, Site};
 
-const V0_2_0: &str = "a10c115d";
-const V0_3_0: &str = "6aecbf49";
-
 /// Connects a container by the plugins of a release. Its ports 80 and 443 are published as 8080 and 8443.
-fn start_with(site: &Site, commit: &str) -> (EchoServer, Sandbox) {
-    let plugins = Plugins::released(commit);
+fn start_with(site: &Site, version: &str) -> (EchoServer, Sandbox) {
+    let plugins = Plugins::released(version);
     let container = site.host.sandbox("one");
     let connected = site.host.run_cnm_with(&["connect", "web", "one", "-p", "8080:80", "-p", "8443:443"], |command| {
         command.env("CNI_PATH", plugins.directory());
@@ -21,12 +18,12 @@ fn start_with(site: &Site, commit: &str) -> (EchoServer, Sandbox) {
 
 #[test]
 fn a_host_with_ufw_and_no_allow_list_gets_the_setting_once() {
-    for commit in [V0_2_0, V0_3_0] {
+    for version in ["0.2.0", "0.3.0"] {
         for site in Site::with_iptables() {
             site.enable_ufw();
             site.run("-A ufw-user-forward -i wg0 -o uplink -j ACCEPT", "");
-            let _old = start_with(&site, commit);
-            if commit == V0_3_0 {
+            let _old = start_with(&site, version);
+            if version == "0.3.0" {
                 // The new watcher can be faster than the package's script.
                 site.host.cnm("repair");
                 site.assert_port_is("open", "before cnm upgrade");
@@ -47,7 +44,7 @@ fn a_host_with_an_allow_list_is_told_which_ports_close() {
     for site in Site::with_iptables() {
         site.enable_ufw();
         site.allow_one_client(80);
-        let _old = start_with(&site, V0_3_0);
+        let _old = start_with(&site, "0.3.0");
         site.host.cnm("repair");
         site.assert_only_the_ban_holds("before cnm upgrade");
 
@@ -67,7 +64,7 @@ fn an_allow_list_holds_in_a_network_whose_key_is_true() {
             site.set_key(0, "gatewayModeIPv4", mode);
             site.enable_ufw();
             site.allow_one_client(80);
-            let _old = start_with(&site, V0_3_0);
+            let _old = start_with(&site, "0.3.0");
             site.set_for_network(Some(true));
             let text = site.host.cnm("upgrade");
             assert!(text.contains("remove that key"), "{text}");
@@ -83,7 +80,7 @@ fn the_advice_spares_another_containers_allow_list_and_names_unprotected_network
     site.set_key(0, "gatewayModeIPv4", "nat-unprotected");
     site.enable_ufw();
     site.run("-A ufw-user-forward -s 192.0.2.7 -d 10.80.0.9 -p tcp --dport 80 -j ACCEPT", "");
-    let _old = start_with(&site, V0_3_0);
+    let _old = start_with(&site, "0.3.0");
     let text = site.host.cnm("upgrade");
     assert!(text.contains("allow to 10.80.0.2 port 80 proto tcp") && !text.contains("any port 80"), "{text}");
     assert!(text.contains("allow to 10.80.0.0/24"), "{text}");
@@ -119,7 +116,7 @@ fn install_finds_the_previous_version() {
     site.host.cnm(install);
     assert_eq!(site.host.read_file(SETTINGS), None);
 
-    site.host.run(&format!("{} {install}", Plugins::released(V0_3_0).program("cnm").display()));
+    site.host.run(&format!("{} {install}", Plugins::released("0.3.0").program("cnm").display()));
     site.host.cnm(install);
     let _container = site.start("one", 8080);
     site.assert_port_is("open", "upgraded");
@@ -129,7 +126,7 @@ fn install_finds_the_previous_version() {
 fn ufw_decides_if_it_is_enabled_after_the_upgrade() {
     let site = Site::new(Firewall::Iptables, json!({}));
     site.drop_by_policy();
-    let _old = start_with(&site, V0_3_0);
+    let _old = start_with(&site, "0.3.0");
     site.host.cnm("upgrade");
     site.enable_ufw();
     site.host.cnm("upgrade");
@@ -142,7 +139,7 @@ fn the_key_that_had_no_effect_with_a_gateway_mode_closes_ports_aloud() {
         site.set_key(0, "gatewayModeIPv4", "nat");
         site.set_for_network(Some(false));
         site.reject_by_default();
-        let (_server, container) = start_with(&site, V0_3_0);
+        let (_server, container) = start_with(&site, "0.3.0");
         assert!(site.is_open_to(BANNED));
         let text = site.host.cnm("upgrade");
         assert!(text.contains("the upgrade has closed") && text.contains("8080/tcp, 8443/tcp"), "{text}");

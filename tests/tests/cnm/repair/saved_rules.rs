@@ -254,9 +254,9 @@ mod released {
 
     #[test]
     fn files_that_older_versions_have_saved_are_replaced_too() {
-        for commit in ["1d1cf5d", "22bfaad", "a10c115d", "6aecbf49"] {
+        for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0"] {
             let (host, outside) = new_host("nftables");
-            let (plugins, _old) = (Plugins::released(commit), host.sandbox("old"));
+            let (plugins, _old) = (Plugins::released(version), host.sandbox("old"));
             let ports = [8080, 18080].map(|port| json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"}));
             let ports = json!({"portMappings": ports}).to_string();
             let connected = host.run_cnm_with(&["connect", "web", "old", "--cap", &ports], |command| {
@@ -267,7 +267,7 @@ mod released {
 
             let new = connect(&host, "new", 8080);
             assert_published(&outside, &new, 8080);
-            assert!(!all_rules(&host).contains("18080"), "{commit}: {}", all_rules(&host));
+            assert!(!all_rules(&host).contains("18080"), "{version}: {}", all_rules(&host));
             host.cnm("check web new");
 
             let _watcher = Watcher::start(&host, "/run/conf");

@@ -8,25 +8,25 @@ use crate::network;
 use crate::server::{DISCOVER, REQUEST};
 
 #[test]
-fn a_lease_of_22bfaad_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("22bfaad");
+fn a_lease_of_0_1_0_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("0.1.0");
 }
 
 #[test]
-fn a_lease_of_a10c115d_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("a10c115d");
+fn a_lease_of_0_2_0_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("0.2.0");
 }
 
 #[test]
-fn a_lease_of_6aecbf49_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("6aecbf49");
+fn a_lease_of_0_3_0_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("0.3.0");
 }
 
-fn assert_lease_is_taken_over(commit: &str) {
+fn assert_lease_is_taken_over(version: &str) {
     let site = Scripted::new();
     site.server.change(|server| server.set_seconds(T1, 5));
     let (one, conf) = (site.host.sandbox("one"), network().version("1.1.0").ipam("priority", 7));
-    let result = site.host.call("ADD", &conf, &one).with_plugins(&Plugins::released(commit)).run().result();
+    let result = site.host.call("ADD", &conf, &one).with_plugins(&Plugins::released(version)).run().result();
     let conf = conf.prev_result(&result);
     site.host.check(&conf, &one).succeeds_silently();
     kill_daemon(&site.host);

@@ -86,7 +86,7 @@ fn the_configuration_says_whether_a_network_is_internal() {
         (bridge("stated", 3).routes(&["0.0.0.0/0"]), Some(true), "ServerFailure"),
         (on_lan("office", 4).routes(&["192.168.7.0/24"]), None, HOST_SERVER),
         (on_lan("stated-open", 5), Some(false), HOST_SERVER),
-        // As `cnm network create --internal -o parent=lan` of 22bfaad has written it.
+        // As `cnm network create --internal -o parent=lan` of 0.1.0 has written it.
         (on_lan("earlier", 6), None, "ServerFailure"),
         (on_lan("host-access", 7).with("hostAccess", true).with("hostAddress", "10.1.7.1"), None, "ServerFailure"),
     ];

@@ -48,7 +48,7 @@ fn the_next_container_starts_the_resolver_for_all() {
 }
 
 #[test]
-fn repair_rewrites_the_sandbox_file_of_22bfaad_and_keeps_the_sockets() {
+fn repair_rewrites_the_sandbox_file_of_0_1_0_and_keeps_the_sockets() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &[]);
     super::server::kill_servers(&host);

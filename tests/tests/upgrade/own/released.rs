@@ -9,52 +9,52 @@ use serde_json::json;
 
 use super::assert_upgrade;
 
-/// Wrong results of 1d1cf5d that are corrected: a container in an overlay did not reach its own published port.
+/// Wrong results of 0.1.0-beta that are corrected: a container in an overlay did not reach its own published port.
 const CORRECTED: [&str; 1] = ["X is new: overlay: X to port at 198.51.100.1"];
 
 #[test]
-fn containers_of_1d1cf5d_stay_connected() {
-    assert_upgrade(&Plugins::released("1d1cf5d"), &all_networks(), &CORRECTED);
+fn containers_of_0_1_0_beta_stay_connected() {
+    assert_upgrade(&Plugins::released("0.1.0-beta"), &all_networks(), &CORRECTED);
 }
 
 #[test]
-fn containers_of_22bfaad_stay_connected() {
-    assert_upgrade(&Plugins::released("22bfaad"), &all_networks(), &[]);
+fn containers_of_0_1_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.1.0"), &all_networks(), &[]);
 }
 
 #[test]
-fn containers_of_a10c115d_stay_connected() {
-    assert_upgrade(&Plugins::released("a10c115d"), &all_networks(), &[]);
+fn containers_of_0_2_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.2.0"), &all_networks(), &[]);
 }
 
 #[test]
-fn containers_of_6aecbf49_stay_connected() {
-    assert_upgrade(&Plugins::released("6aecbf49"), &all_networks(), &[]);
+fn containers_of_0_3_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.3.0"), &all_networks(), &[]);
 }
 
 #[test]
-fn install_replaces_the_daemons_of_a10c115d() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("a10c115d"));
+fn install_replaces_the_daemons_of_0_2_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.2.0"));
 }
 
 #[test]
-fn install_replaces_the_daemons_of_6aecbf49() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("6aecbf49"));
+fn install_replaces_the_daemons_of_0_3_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.3.0"));
 }
 
 #[test]
-fn the_installation_of_a10c115d_goes_back_to_it() {
-    super::daemons::assert_goes_back_to(&Plugins::released("a10c115d"));
+fn the_installation_of_0_2_0_goes_back_to_it() {
+    super::daemons::assert_goes_back_to(&Plugins::released("0.2.0"));
 }
 
 #[test]
-fn the_installation_of_6aecbf49_goes_back_to_it() {
-    super::daemons::assert_goes_back_to(&Plugins::released("6aecbf49"));
+fn the_installation_of_0_3_0_goes_back_to_it() {
+    super::daemons::assert_goes_back_to(&Plugins::released("0.3.0"));
 }
 
 #[test]
-fn install_replaces_the_daemons_of_22bfaad() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("22bfaad"));
+fn install_replaces_the_daemons_of_0_1_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.1.0"));
 }
 
 /// Attaches a container on each host.
@@ -81,27 +81,27 @@ fn wait_until_connected(containers: &[(Sandbox, AddResult)]) {
 }
 
 #[test]
-fn overlays_of_1d1cf5d_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("1d1cf5d");
+fn overlays_of_0_1_0_beta_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.1.0-beta");
 }
 
 #[test]
-fn overlays_of_22bfaad_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("22bfaad");
+fn overlays_of_0_1_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.1.0");
 }
 
 #[test]
-fn overlays_of_a10c115d_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("a10c115d");
+fn overlays_of_0_2_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.2.0");
 }
 
 #[test]
-fn overlays_of_6aecbf49_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("6aecbf49");
+fn overlays_of_0_3_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.3.0");
 }
 
-fn assert_overlays_work(commit: &str) {
-    let (old, new) = (Plugins::released(commit), Plugins::under_test());
+fn assert_overlays_work(version: &str) {
+    let (old, new) = (Plugins::released(version), Plugins::under_test());
     let cluster = Cluster::build_with_plugins(Plan::hosts(2).loopback(), old.clone());
     let mut agents = Agents::start(&cluster);
     let first = attach(&cluster, "shop", 94, "one", &old);
@@ -121,10 +121,10 @@ fn assert_overlays_work(commit: &str) {
     }
 }
 
-/// Hosts of 1d1cf5d do not claim their host subnet: their address selects it.
+/// Hosts of 0.1.0-beta do not claim their host subnet: their address selects it.
 #[test]
 fn hosts_of_both_versions_have_different_parts_of_the_subnet() {
-    let (old, new) = (Plugins::released("1d1cf5d"), Plugins::under_test());
+    let (old, new) = (Plugins::released("0.1.0-beta"), Plugins::under_test());
     // On a routed underlay, the address of each host ends with 1.
     let cluster = Cluster::build_with_plugins(Plan::hosts(3), new.clone());
     let mut agents = Agents::configure(&cluster);

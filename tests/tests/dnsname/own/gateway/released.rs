@@ -10,11 +10,11 @@ use super::{Container, Network, assert_finds, query, start_dnsmasq};
 
 #[test]
 fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
-    for commit in ["1d1cf5d", "22bfaad", "a10c115d", "6aecbf49"] {
-        let (host, web, released) = (Host::new(), Network::new("web", 1), Plugins::released(commit));
+    for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0"] {
+        let (host, web, released) = (Host::new(), Network::new("web", 1), Plugins::released(version));
         let sandbox = host.sandbox("old");
         let attached = host.call("ADD", &web.bridge, &sandbox).with_plugins(&released).run().result();
-        // Like Docker's containers, for which 22bfaad has no sockets in the sandbox either.
+        // Like Docker's containers, for which 0.1.0 has no sockets in the sandbox either.
         let dns: Conf = web.dns.clone().prev_result(&attached).with("runtimeConfig", json!({ "gatewayOnly": true }));
         let result = web.call(&host, "ADD", &dns, &sandbox).with_plugins(&released).run().result();
         let old = Container { dns: dns.prev_result(&result), sandbox, result };
@@ -24,7 +24,7 @@ fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
         client.connect((web.servers[0], 53)).expect("connect");
         client.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");
         let ask = |label: &str| {
-            eventually(&format!("{commit}: a response for {label}"), || {
+            eventually(&format!("{version}: a response for {label}"), || {
                 let mut buffer = [0; 512];
                 let received = client.send(&query(label)).and_then(|_| client.recv(&mut buffer));
                 let length = received.map_err(|error| error.to_string())?;

@@ -14,7 +14,7 @@ fn the_version_of_each_host_is_shown() {
     let cluster = Cluster::build(Plan::hosts(3));
     let mut agents = Agents::configure(&cluster);
     [1, 2].into_iter().for_each(|number| agents.restart(cluster.host(number)));
-    agents.restart_with(cluster.host(3), &Plugins::released("1d1cf5d"));
+    agents.restart_with(cluster.host(3), &Plugins::released("0.1.0-beta"));
 
     let expected = [env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), "0.1.0"];
     eventually("the versions are known", || {
@@ -25,31 +25,31 @@ fn the_version_of_each_host_is_shown() {
 }
 
 #[test]
-fn an_agent_of_22bfaad_shares_ports_with_a_new_one() {
-    assert_ports_are_shared("22bfaad");
+fn an_agent_of_0_1_0_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("0.1.0");
 }
 
 #[test]
-fn an_agent_of_a10c115d_shares_ports_with_a_new_one() {
-    assert_ports_are_shared("a10c115d");
+fn an_agent_of_0_2_0_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("0.2.0");
 }
 
 #[test]
-fn an_agent_of_6aecbf49_shares_ports_with_a_new_one() {
-    assert_ports_are_shared("6aecbf49");
+fn an_agent_of_0_3_0_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("0.3.0");
 }
 
-fn assert_ports_are_shared(commit: &str) {
+fn assert_ports_are_shared(version: &str) {
     let mut service = Service::with_hosts(2);
     service.start(1, "new");
     service.start(2, "old");
-    service.fabric.plane.restart_with(service.fabric.cluster.host(2), &Plugins::released(commit));
+    service.fabric.plane.restart_with(service.fabric.cluster.host(2), &Plugins::released(version));
     let closed = service.fabric.attach(1, "closed");
     service.fabric.host(1).add(&portmap("overlay").prev_result(&closed.result), &closed.sandbox).succeeds();
     wait_for_closed_ports(&service, 1, 2);
     service.assert_answers(1, Family::V4, false, &["new", "old"]);
 
-    // An agent of 22bfaad reads a record with the flag, and ignores the flag.
+    // An agent of 0.1.0 reads a record with the flag, and ignores the flag.
     let _server = NamedServer::start(&closed.sandbox, 80, "closed");
     service.assert_answers(2, Family::V4, false, &["new", "old", "closed"]);
     service.fabric.plane.restart(service.fabric.cluster.host(2));
@@ -61,7 +61,7 @@ fn assert_ports_are_shared(commit: &str) {
 fn thousands_of_aliases_hide_no_container_from_released_agents() {
     let mut fabric = Fabric::<Agents>::with_hosts(6);
     let containers = fabric.attach_everywhere();
-    for (host, version) in [(3, "22bfaad"), (4, "1d1cf5d"), (5, "a10c115d"), (6, "6aecbf49")] {
+    for (host, version) in [(3, "0.1.0"), (4, "0.1.0-beta"), (5, "0.2.0"), (6, "0.3.0")] {
         fabric.plane.restart_with(fabric.cluster.host(host), &Plugins::released(version));
     }
     assert_aliases_hide_no_container(&fabric, &containers[0]);

@@ -9,7 +9,7 @@ use super::encrypted::shop;
 #[test]
 fn a_host_of_the_released_version_shares_only_the_networks_without_encryption() {
     require_features(&[Feature::WireGuard]);
-    let (old, new) = (Plugins::released("1d1cf5d"), Plugins::under_test());
+    let (old, new) = (Plugins::released("0.1.0-beta"), Plugins::under_test());
     let cluster = Cluster::build(Plan::hosts(3).switched());
     let mut agents = Agents::configure(&cluster);
     let hosts = [(cluster.host(1), &new), (cluster.host(2), &new), (cluster.host(3), &old)];

@@ -317,7 +317,7 @@ fn connect(host: &Machine, implementation: Implementation, container: &Sandbox) 
     let path = match implementation {
         Implementation::Cnm => host.plugins().directory(),
         Implementation::Upgraded => {
-            Plugins::released("6aecbf49").copy_to(host, "/run/old");
+            Plugins::released("0.3.0").copy_to(host, "/run/old");
             for plugin in ["bridge", "host-local", "portmap", "firewall"] {
                 host.run(&format!("ln /run/old/cnm-plugins /run/old/{plugin}"));
             }

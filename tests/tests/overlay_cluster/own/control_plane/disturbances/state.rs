@@ -16,7 +16,7 @@ struct Fault {
 }
 
 const FAULTS: [Fault; 4] = [
-    // As under the systemd unit of 1d1cf5d. The plugins do not run in it, so they can write their directory.
+    // As under the systemd unit of 0.1.0-beta. The plugins do not run in it, so they can write their directory.
     Fault {
         cause: "mkdir -p networks; mount -t tmpfs none networks; mount -o remount,bind,ro /var/lib/cni",
         cure: "mount -o remount,bind,rw /var/lib/cni",
