@@ -17,7 +17,7 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 pub struct DaemonUsers {
     _server: Running,
     lan: Lan,
-    /// In a bridge network with DNS, in a macvlan network with DHCP, and in an overlay.
+    /// The sandboxes for a bridge network with DNS, a macvlan network with DHCP, and an overlay.
     sandboxes: [Sandbox; 3],
 }
 
@@ -33,7 +33,7 @@ impl DaemonUsers {
         Self { _server: server, lan, sandboxes: ["web", "office", "shop"].map(|name| host.sandbox(name)) }
     }
 
-    /// Connects the sandboxes. `cnm` executes a command of `cnm`. `overlay-agent` must be running.
+    /// Connects the sandboxes. The closure `cnm` runs a cnm command line. `overlay-agent` must be running.
     pub fn connect(&self, cnm: impl Fn(&str) -> String) {
         cnm("create web");
         cnm("create -d macvlan --ipam-driver dhcp office");
@@ -46,7 +46,7 @@ impl DaemonUsers {
     /// Runs `upgrade`, and checks that no DNS query fails meanwhile, also in `others`, and that the lease stays.
     ///
     /// # Panics
-    /// If one does.
+    /// If a query fails or the lease is lost.
     pub fn assert_undisturbed(&self, others: &[&Namespace], upgrade: impl FnOnce()) {
         let leases = || self.lan.router.read_file("/run/dnsmasq.leases").unwrap_or_default();
         let lease = eventually("the server saves the lease", || {
@@ -72,7 +72,7 @@ impl DaemonUsers {
     }
 }
 
-/// The daemons of a host: their names, and whether their binaries were deleted.
+/// Returns the daemons of a host: their names, and whether their binaries were deleted.
 #[must_use]
 pub fn list_daemons(processes: &[(i32, String)]) -> Vec<(&'static str, bool)> {
     let mut daemons = Vec::new();

@@ -6,7 +6,7 @@ use crate::{Conf, Host};
 /// DEL with the result of ADD removes everything that ADD created.
 ///
 /// # Panics
-/// If something is left.
+/// If DEL leaves state behind.
 #[track_caller]
 pub fn undoes_add(host: &Host, conf: &Conf) {
     host.prepare_network(conf);
@@ -20,7 +20,7 @@ pub fn undoes_add(host: &Host, conf: &Conf) {
 /// DEL succeeds without an ADD before it, without prevResult, and a second time.
 ///
 /// # Panics
-/// If something is left.
+/// If DEL leaves state behind.
 #[track_caller]
 pub fn is_idempotent(host: &Host, conf: &Conf) {
     host.prepare_network(conf);
@@ -38,7 +38,7 @@ pub fn is_idempotent(host: &Host, conf: &Conf) {
 /// DEL succeeds after the network namespace was deleted.
 ///
 /// # Panics
-/// If something is left.
+/// If DEL leaves state behind.
 #[track_caller]
 pub fn works_after_netns_was_deleted(host: &Host, conf: &Conf) {
     host.prepare_network(conf);

@@ -13,26 +13,26 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecor
 
 use crate::Namespace;
 
-/// Where containers ask.
+/// The address of the DNS server inside containers.
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 /// How long a client waits. The resolver gives up much earlier.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a server looks whether it was dropped.
+/// How often a server checks whether it was dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a message is sent.
+/// The transport protocol of a DNS message.
 #[derive(Debug, Clone, Copy)]
 pub enum Transport {
-    /// In a datagram.
+    /// One UDP datagram for each message.
     Udp,
-    /// In a connection of its own.
+    /// One TCP connection for each message.
     Tcp,
 }
 
 /// Both transports.
 pub const TRANSPORTS: [Transport; 2] = [Transport::Udp, Transport::Tcp];
 
-/// A query for the records of one type.
+/// Returns a query for the records of one type.
 ///
 /// # Panics
 /// If the name is too long.
@@ -47,7 +47,7 @@ pub fn query(name: &str, kind: TYPE) -> Vec<u8> {
 /// Sends a message to port 53 of an IPv4 address, and returns the response.
 ///
 /// # Errors
-/// If there is none.
+/// If no response arrives.
 pub fn exchange(client: &Namespace, server: IpAddr, transport: Transport, message: &[u8]) -> io::Result<Vec<u8>> {
     if let Transport::Tcp = transport {
         let mut stream = client.enter(|| TcpStream::connect((server, 53)))?;
@@ -61,10 +61,10 @@ pub fn exchange(client: &Namespace, server: IpAddr, transport: Transport, messag
     socket.recv(&mut response).map(|length| response[..length].to_vec())
 }
 
-/// The records of a response with spaces between them, or its error code.
+/// Returns the records of a response with spaces between them, or its error code.
 ///
 /// # Panics
-/// If it is not valid.
+/// If the response cannot be parsed.
 #[must_use]
 pub fn describe(response: &[u8]) -> String {
     let packet = Packet::parse(response).expect("a valid response");
@@ -82,7 +82,7 @@ pub fn describe(response: &[u8]) -> String {
 /// Checks the response of 127.0.0.11, by UDP and by TCP. `expected` is the text of [`describe`].
 ///
 /// # Panics
-/// If it is another one.
+/// If the response differs.
 #[track_caller]
 pub fn assert_response(client: &Namespace, name: &str, kind: TYPE, expected: &str) {
     for transport in TRANSPORTS {
@@ -105,9 +105,10 @@ fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 /// An upstream server on port 53 of one address, by UDP and TCP. It stops when it is dropped.
 ///
-/// Each name has the server's own address and the mail exchanger `mx.example`. The first label changes that: `slow`
-/// takes three seconds and `late` one, and `nxdomain` does not exist. `silent`, `refused` and `servfail` do so at all
-/// servers, or with a number like `silent53` only at the one whose address ends with it.
+/// Every name resolves to the server's own address and has the mail exchanger `mx.example`. The first label selects
+/// other behaviour: `slow` delays the response by three seconds, `late` by one second, and `nxdomain` does not exist.
+/// `silent` gets no response, and `refused` and `servfail` get these errors. With a number, as in `silent53`, only the
+/// server whose address ends with that number fails.
 #[derive(Debug)]
 pub struct UpstreamServer(Arc<State>);
 
@@ -120,7 +121,7 @@ struct State {
 }
 
 impl UpstreamServer {
-    /// Starts it.
+    /// Starts the server on port 53 of `address`.
     ///
     /// # Panics
     /// If the port is in use.
@@ -130,7 +131,7 @@ impl UpstreamServer {
         let udp = namespace.enter(|| UdpSocket::bind((address, 53))).expect("UDP port 53");
         let tcp = namespace.enter(|| TcpListener::bind((address, 53))).expect("TCP port 53");
         udp.set_read_timeout(Some(POLL_INTERVAL)).and_then(|()| tcp.set_nonblocking(true)).expect("socket options");
-        // A burst of queries must not displace others.
+        // Enlarge the receive buffer, so that a burst of queries does not cause drops.
         setsockopt(&udp, sockopt::RcvBufForce, &(8 << 20)).expect("a larger buffer");
 
         let state = Arc::new(State { address, is_stopped: AtomicBool::new(false), clients: Mutex::default() });
@@ -139,7 +140,7 @@ impl UpstreamServer {
         server
     }
 
-    /// The sender of each query that has arrived.
+    /// Returns the sender of each query that has arrived.
     ///
     /// # Panics
     /// If the server has panicked.
@@ -165,7 +166,7 @@ impl State {
                 if let Ok((length, peer)) = udp.recv_from(&mut buffer) {
                     let reply =
                         move || drop(self.respond(&buffer[..length], peer).map(|sent| udp.send_to(&sent, peer)));
-                    // Tests send thousands of these, and none of them waits.
+                    // Handle `silent` queries without a thread: tests send thousands of them, and they never block.
                     if buffer[13..].starts_with(b"silent") { reply() } else { drop(scope.spawn(reply)) }
                 }
                 while let Ok((mut stream, peer)) = tcp.accept() {

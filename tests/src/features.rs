@@ -31,7 +31,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All of them.
+    /// All features.
     pub const ALL: [Self; 8] = [
         Self::VlanFiltering,
         Self::VlanDevices,
@@ -43,7 +43,7 @@ impl Feature {
         Self::WireGuard,
     ];
 
-    /// Its option in the kernel's configuration.
+    /// Returns the feature's option in the kernel's configuration.
     #[must_use]
     pub fn option(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ impl Feature {
         }
     }
 
-    /// Whether the running kernel has it.
+    /// Whether the running kernel has the feature.
     ///
     /// # Panics
     /// If the test does not run as root, or `ip` is missing.
@@ -92,8 +92,8 @@ impl Feature {
 /// Fails the test if the kernel lacks one of these features.
 ///
 /// # Panics
-/// With the kernel options that are missing. Also if the caller is not in a module named `vm`, because then `make test`
-/// would not omit it.
+/// If a feature is missing; the message names its kernel option. Also if the caller is not in a module named `vm`,
+/// because `make test` would then not skip the test.
 #[track_caller]
 pub fn require_features(features: &[Feature]) {
     let missing: Vec<Feature> = features.iter().copied().filter(|one| !one.is_available()).collect();
@@ -103,7 +103,7 @@ pub fn require_features(features: &[Feature]) {
     }
 }
 
-/// The reason why a test in `file` cannot run if these features are missing.
+/// Returns the reason why a test in `file` cannot run if these features are missing.
 fn objection(file: &Path, missing: &[Feature]) -> Option<String> {
     let in_vm = file.components().any(|part| part.as_os_str() == "vm" || part.as_os_str() == "vm.rs");
     if !in_vm {

@@ -22,15 +22,15 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// Repeats `ask` until it returns `Ok`, for at most 30 seconds.
 ///
 /// # Panics
-/// With the last `Err`.
+/// If the wait times out. The message has the last error of `ask`.
 pub fn eventually<T>(what: &str, ask: impl FnMut() -> Result<T, String>) -> T {
     repeat(CONDITION_TIMEOUT, ask).unwrap_or_else(|why| panic!("{what}: {why}"))
 }
 
-/// Repeats `ask` until it returns `Ok`, or until the time is over.
+/// Repeats `ask` until it returns `Ok`, or until `limit` has passed.
 ///
 /// # Errors
-/// With the last `Err`.
+/// Returns the last error of `ask`.
 #[expect(clippy::disallowed_methods, reason = "not every condition has an event; the number of repetitions is limited")]
 pub(crate) fn repeat<T>(limit: Duration, mut ask: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     let start = Instant::now();
@@ -68,10 +68,10 @@ impl Finished {
         String::from_utf8_lossy(&self.stderr).into_owned()
     }
 
-    /// The standard output of a process that must have succeeded.
+    /// Returns the standard output of a process that must have succeeded.
     ///
     /// # Panics
-    /// If it has failed.
+    /// If the process has failed.
     #[must_use]
     #[track_caller]
     pub fn expect_success(&self) -> String {
@@ -118,30 +118,30 @@ impl Running {
         Self { command: line, pid, done: Some(done), collector }
     }
 
-    /// Its process id.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid.as_raw()
     }
 
-    /// Whether it is still running.
+    /// Whether the process is still running.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.collector.is_finished()
     }
 
-    /// Sends a signal, unless it has ended. Then its id may belong to a process of another test.
+    /// Sends a signal, unless the process has exited: its PID may then belong to a process of another test.
     pub fn signal(&self, signal: Signal) {
         if self.is_running() {
-            // Ignore ESRCH: it may end in this moment.
+            // Ignore ESRCH: the process may have just exited.
             let _ = kill(self.pid, signal);
         }
     }
 
-    /// Waits until it ends.
+    /// Waits until the process ends.
     ///
     /// # Panics
-    /// If it does not end in time. It is killed first.
+    /// If the process does not end in time. It is killed first.
     #[must_use]
     #[track_caller]
     pub fn finish(mut self) -> Finished {
@@ -170,7 +170,7 @@ impl Drop for Running {
 fn collect(command: String, mut child: Child, input: Option<Vec<u8>>) -> std::io::Result<Finished> {
     let feeder = child.stdin.take().zip(input).map(|(mut pipe, bytes)| {
         thread::spawn(move || {
-            // A process need not read all of its input.
+            // Ignore the error: a process need not read all of its input.
             let _ = pipe.write_all(&bytes);
         })
     });
@@ -181,7 +181,7 @@ fn collect(command: String, mut child: Child, input: Option<Vec<u8>>) -> std::io
     Ok(Finished { command, status: output.status, stdout: output.stdout, stderr: output.stderr })
 }
 
-/// The command that installs the Debian package of a program.
+/// Returns the command that installs the Debian package of a program.
 pub(crate) fn install_hint(program: &str) -> String {
     let name = program.rsplit('/').next().unwrap_or(program);
     let package = match name {

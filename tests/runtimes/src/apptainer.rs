@@ -9,7 +9,7 @@ use crate::{Machine, image};
 
 /// The image with busybox. It is a directory, because a SIF file would need a loop device of the machine.
 const IMAGE: &str = "/root/busybox";
-/// Apptainer fails if root lacks a capability, and on a machine that is a container it often lacks this one.
+/// Apptainer fails if root lacks a capability, and on a machine that is a container it often lacks `CAP_SYS_RESOURCE`.
 const DROP_CAPABILITY: &str = "--drop-caps CAP_SYS_RESOURCE";
 
 /// Apptainer on its own machine, with cnm's plugins and the networks of `/etc/cni/net.d`.
@@ -29,7 +29,7 @@ impl<'h> Apptainer<'h> {
     pub fn on(host: &'h Host) -> Self {
         let machine = Machine::new(host, &["apptainer"]);
         machine.install_cnm();
-        // Apptainer needs control groups, and names them by process ids, which the machines of other tests have, too.
+        // Apptainer needs cgroups and names them by PID. The PID namespaces of other tests have the same PIDs.
         machine.unmount_control_groups();
         let group = machine.control_group();
         machine.shell(&format!(
@@ -64,7 +64,7 @@ impl<'h> Apptainer<'h> {
     /// Stops an instance, and waits until its parent process has called DEL and ended.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the instance is not running.
     #[track_caller]
     pub fn stop_instance(&self, name: &str) {
         let parent = self.shell(&format!("sed -n 's/^PPid:.//p' /proc/{}/status", self.pid(name)));
@@ -81,20 +81,20 @@ impl<'h> Apptainer<'h> {
         self.try_command(&format!("exec {DROP_CAPABILITY} instance://{name} {line}"))
     }
 
-    /// The network namespace of an instance, which exists as long as this value.
+    /// Opens an instance's network namespace. The returned value keeps the namespace alive.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the instance is not running.
     #[must_use]
     #[track_caller]
     pub fn instance(&self, name: &str) -> Sandbox {
         self.sandbox_of_process(name, self.pid(name))
     }
 
-    /// The process id of an instance, which is also the plugins' container id.
+    /// Returns the process id of an instance, which is also the plugins' container id.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the instance is not running.
     #[must_use]
     #[track_caller]
     pub fn pid(&self, name: &str) -> i64 {

@@ -1,4 +1,4 @@
-//! `docker compose` with Docker, and with podman's interface for it.
+//! `docker compose` with Docker, and with podman's Docker-compatible API.
 
 use std::fs;
 use std::ops::Deref;
@@ -38,7 +38,7 @@ impl<'a, H: Deref<Target = Host>> Compose<'a, H> {
     /// Runs a command of `docker compose`, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn command(&self, line: &str) -> String {
         self.try_command(line).expect_success()

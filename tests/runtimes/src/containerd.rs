@@ -77,7 +77,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Writes the network's file, and waits until containerd has read it.
     ///
     /// # Panics
-    /// If containerd does not accept it.
+    /// If containerd rejects the network.
     #[track_caller]
     pub fn use_network(&self, network: &Value) {
         self.write_network(network);
@@ -90,7 +90,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Writes the network's file. containerd notices only files that are renamed within the directory.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the file cannot be written.
     pub fn write_network(&self, network: &Value) {
         let (fresh, file) = (self.path("net.d/.new"), self.path("net.d/10-pods.conflist"));
         fs::write(&fresh, network.to_string()).expect("write a network");
@@ -100,7 +100,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Changes the directory of the plugins, as an upgrade does, and restarts containerd.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If containerd does not start.
     #[track_caller]
     pub fn use_plugins(&self, plugins: &Plugins) {
         write_config(&self.machine, plugins);
@@ -110,7 +110,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Kills containerd and starts it again. Pods continue to run.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If containerd does not start.
     #[track_caller]
     pub fn kill_and_restart(&self) {
         self.restart_after(|| {});
@@ -119,7 +119,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Like [`Containerd::kill_and_restart`], with some `work` in between.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If containerd does not start.
     #[track_caller]
     pub fn restart_after(&self, work: impl FnOnce()) {
         let daemon = self.daemon.lock().expect("no test panics here").take().expect("containerd runs");
@@ -135,7 +135,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
 
     #[track_caller]
     fn start_daemon(&self) {
-        // The output must not be a pipe: containerd's shims inherit it, and they run longer.
+        // The output must not be a pipe: containerd's shims inherit it, and they outlive containerd.
         let (config, log) = (self.file("config.toml"), self.file("log"));
         let script = format!("exec containerd --config {config} >>{log} 2>&1");
         let daemon = self.machine.start_with_env(&[], "sh", &["-c", &script]);
@@ -158,13 +158,13 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         self.machine.run_with_env(&[], "ctr", &words)
     }
 
-    /// A new connection to the CRI plugin.
+    /// Returns a new connection to the CRI plugin.
     #[must_use]
     pub fn cri(&self) -> Cri {
         Cri::new(&self.path("containerd.sock"))
     }
 
-    /// A condition of the runtime's status: `NetworkReady` or `RuntimeReady`.
+    /// Returns a condition of the runtime's status: `NetworkReady` or `RuntimeReady`.
     ///
     /// # Panics
     /// If containerd does not answer.
@@ -176,7 +176,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         list.find(|condition| condition.kind == kind).unwrap_or_else(|| panic!("no condition {kind}"))
     }
 
-    /// The configuration of a pod, as kubelet writes it.
+    /// Returns the configuration of a pod, as kubelet writes it.
     #[must_use]
     pub fn pod_config(&self, name: &str) -> PodConfig {
         PodConfig {
@@ -191,7 +191,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Runs a pod, which may fail (`RunPodSandbox`).
     ///
     /// # Errors
-    /// With containerd's message, which contains the plugin's error.
+    /// Returns containerd's message, which contains the plugin's error.
     pub fn try_run_pod(&self, config: &PodConfig) -> Result<Pod<'_, H>, Status> {
         let cri = self.cri();
         let answer: SandboxId = cri.call("RunPodSandbox", RunRequest { config: Some(config.clone()) })?;
@@ -199,13 +199,13 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         Ok(Pod { containerd: self, cri, id: answer.id, name })
     }
 
-    /// The pod with this id.
+    /// Returns the pod with this id.
     #[must_use]
     pub fn pod_with_id(&self, id: &str) -> Pod<'_, H> {
         Pod { containerd: self, cri: self.cri(), id: id.into(), name: id.into() }
     }
 
-    /// All pods.
+    /// Returns all pods.
     ///
     /// # Panics
     /// If containerd does not answer.
@@ -219,7 +219,7 @@ impl<H: Deref<Target = Host>> Containerd<H> {
     /// Runs a pod.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the pod does not start.
     #[must_use]
     #[track_caller]
     pub fn run_pod(&self, config: &PodConfig) -> Pod<'_, H> {
@@ -297,7 +297,7 @@ impl<H: Deref<Target = Host>> Deref for Containerd<H> {
 pub struct Pod<'c, H: Deref<Target = Host> = Box<Host>> {
     containerd: &'c Containerd<H>,
     cri: Cri,
-    /// Its id, which is also the plugins' container id.
+    /// The pod's id, which the plugins get as `CNI_CONTAINERID`.
     pub id: String,
     name: String,
 }
@@ -308,10 +308,10 @@ impl<'c, H: Deref<Target = Host>> Pod<'c, H> {
         self.cri.call("PodSandboxStatus", request).expect("PodSandboxStatus")
     }
 
-    /// Its addresses, the primary one first.
+    /// Returns the pod's addresses, the primary one first.
     ///
     /// # Panics
-    /// If it has none.
+    /// If the pod has no address.
     #[must_use]
     #[track_caller]
     pub fn addresses(&self) -> Vec<IpAddr> {
@@ -320,16 +320,16 @@ impl<'c, H: Deref<Target = Host>> Pod<'c, H> {
         list.map(|ip| ip.parse().unwrap_or_else(|error| panic!("address {ip:?} of {}: {error}", self.name))).collect()
     }
 
-    /// Whether containerd reports that it runs.
+    /// Whether containerd reports the pod as ready.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.status().status.is_some_and(|status| status.state == 0)
     }
 
-    /// The path of its network namespace.
+    /// Returns the path of the pod's network namespace.
     ///
     /// # Panics
-    /// If containerd does not report it.
+    /// If containerd does not report the path.
     #[must_use]
     #[track_caller]
     pub fn netns(&self) -> String {
@@ -340,40 +340,40 @@ impl<'c, H: Deref<Target = Host>> Pod<'c, H> {
         network.and_then(|namespace| namespace["path"].as_str()).expect("the sandbox has a network namespace").into()
     }
 
-    /// The containerd that runs it.
+    /// Returns the containerd that runs the pod.
     #[must_use]
     pub const fn containerd(&self) -> &'c Containerd<H> {
         self.containerd
     }
 
-    /// Its network namespace, which exists as long as this value.
+    /// Opens the pod's network namespace. The returned value keeps the namespace alive.
     #[must_use]
     #[track_caller]
     pub fn sandbox(&self) -> Sandbox {
         self.containerd.open_sandbox(&self.name, &self.netns())
     }
 
-    /// Stops it (`StopPodSandbox`).
+    /// Stops the pod (`StopPodSandbox`).
     ///
     /// # Panics
-    /// If that fails.
+    /// If containerd returns an error.
     #[track_caller]
     pub fn stop(&self) {
         self.try_stop().unwrap_or_else(|status| panic!("StopPodSandbox {}: {}", self.name, status.message()));
     }
 
-    /// Like [`Pod::stop`], but it may fail.
+    /// Like [`Pod::stop`], but returns an error instead of panicking.
     ///
     /// # Errors
-    /// With containerd's message, which contains the plugin's error.
+    /// Returns containerd's message, which contains the plugin's error.
     pub fn try_stop(&self) -> Result<(), Status> {
         self.cri.call("StopPodSandbox", SandboxId { id: self.id.clone() }).map(|Empty {}| ())
     }
 
-    /// Stops and removes it (`StopPodSandbox` and `RemovePodSandbox`), like kubelet.
+    /// Stops and removes the pod (`StopPodSandbox` and `RemovePodSandbox`), like kubelet.
     ///
     /// # Panics
-    /// If that fails.
+    /// If containerd returns an error.
     #[track_caller]
     pub fn delete(self) {
         self.stop();

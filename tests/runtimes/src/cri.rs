@@ -13,10 +13,10 @@ use tonic_prost::ProstCodec;
 
 pub use messages::{PodConfig, Protocol};
 
-/// The timeout of a call: kubelet's for `RunPodSandbox`.
+/// The timeout of a CRI call. kubelet uses the same value for `RunPodSandbox`.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The messages of `runtime.v1` with the fields that the tests use. Numbers and meanings are those of `api.proto` in
+/// The messages of `runtime.v1` with the fields that the tests use. Field numbers and meanings follow `api.proto` in
 /// k8s.io/cri-api.
 pub mod messages {
     use std::collections::HashMap;
@@ -27,10 +27,10 @@ pub mod messages {
         /// Name of the pod.
         #[prost(string, tag = "1")]
         pub name: String,
-        /// Its UID.
+        /// The pod's UID.
         #[prost(string, tag = "2")]
         pub uid: String,
-        /// Its Kubernetes namespace.
+        /// The pod's Kubernetes namespace.
         #[prost(string, tag = "3")]
         pub namespace: String,
     }
@@ -59,7 +59,7 @@ pub mod messages {
         /// The port on the host.
         #[prost(int32, tag = "3")]
         pub host_port: i32,
-        /// The address on the host. Empty for all.
+        /// The host address on which the port is published. Empty for all addresses.
         #[prost(string, tag = "4")]
         pub host_ip: String,
     }
@@ -78,7 +78,7 @@ pub mod messages {
         /// Name, UID and namespace.
         #[prost(message, optional, tag = "1")]
         pub metadata: Option<Metadata>,
-        /// Its host name.
+        /// The pod's host name.
         #[prost(string, tag = "2")]
         pub hostname: String,
         /// Published ports.
@@ -126,7 +126,7 @@ pub mod messages {
     /// `PodSandboxStatusResponse`.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct PodStatusResponse {
-        /// The status.
+        /// The pod's status.
         #[prost(message, optional, tag = "1")]
         pub status: Option<PodStatus>,
         /// Additional information. containerd has a JSON document at the key `info`.
@@ -137,10 +137,10 @@ pub mod messages {
     /// `PodSandboxStatus`.
     #[derive(Clone, PartialEq, Eq, prost::Message)]
     pub struct PodStatus {
-        /// 0 means ready.
+        /// The pod's state; 0 is `SANDBOX_READY`.
         #[prost(int32, tag = "3")]
         pub state: i32,
-        /// Addresses.
+        /// The pod's addresses.
         #[prost(message, optional, tag = "5")]
         pub network: Option<PodNetwork>,
     }
@@ -151,7 +151,7 @@ pub mod messages {
         /// The primary address.
         #[prost(string, tag = "1")]
         pub ip: String,
-        /// The other addresses.
+        /// The pod's addresses besides the primary address.
         #[prost(message, repeated, tag = "2")]
         pub additional: Vec<PodIp>,
     }
@@ -175,7 +175,7 @@ pub mod messages {
     /// `StatusResponse`.
     #[derive(Clone, PartialEq, Eq, prost::Message)]
     pub struct StatusResponse {
-        /// The status.
+        /// The runtime's status.
         #[prost(message, optional, tag = "1")]
         pub status: Option<RuntimeStatus>,
     }
@@ -191,16 +191,16 @@ pub mod messages {
     /// `RuntimeCondition`.
     #[derive(Clone, PartialEq, Eq, prost::Message)]
     pub struct Condition {
-        /// Its name, e.g. `NetworkReady`.
+        /// The condition's name, e.g. `NetworkReady`.
         #[prost(string, tag = "1")]
         pub kind: String,
-        /// Whether it is true.
+        /// Whether the condition is true.
         #[prost(bool, tag = "2")]
         pub holds: bool,
-        /// The reason as one word.
+        /// Why the condition is false, as one word.
         #[prost(string, tag = "3")]
         pub reason: String,
-        /// The reason.
+        /// Why the condition is false, as a sentence.
         #[prost(string, tag = "4")]
         pub message: String,
     }
@@ -214,7 +214,7 @@ pub struct Cri {
 }
 
 impl Cri {
-    /// A connection to the runtime's socket. The first call connects.
+    /// Creates a connection to the runtime's socket. The first call connects.
     ///
     /// # Panics
     /// If the path is not valid.
@@ -230,7 +230,7 @@ impl Cri {
     /// Calls a method of `runtime.v1.RuntimeService`.
     ///
     /// # Errors
-    /// With the runtime's error.
+    /// Returns the runtime's error.
     pub fn call<Q, A>(&self, method: &str, request: Q) -> Result<A, Status>
     where
         Q: Message + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! Docker Engine with our network driver.
+//! Docker Engine with cnm's network driver.
 
 use std::ops::Deref;
 
@@ -9,13 +9,13 @@ use crate::{Machine, image};
 
 /// Where Docker searches for network drivers.
 const SOCKET: &str = "/run/docker/plugins/cnm-overlay.sock";
-/// A link to `cnm` with the name of the driver.
+/// A link to `cnm` that is named like the driver.
 const PROGRAM: &str = "/run/cnm-overlay";
 /// The output of the driver, and of Docker.
 const LOGS: [&str; 2] = ["/run/driver.log", "/run/docker.log"];
 
-/// Docker on its own machine, with the image `busybox`. systemd does not run there: another program accepts the
-/// connections of the driver, and starts a process for each of them, too.
+/// Docker on its own machine, with the image `busybox`. The machine has no systemd, so `systemd-socket-activate`
+/// accepts the driver's connections and starts a process for each.
 #[derive(Debug)]
 pub struct Docker<H: Deref<Target = Host> = Box<Host>> {
     machine: Machine<H>,
@@ -41,14 +41,14 @@ impl<H: Deref<Target = Host>> Docker<H> {
         docker
     }
 
-    /// Starts to accept connections for the driver.
+    /// Starts listening on the driver's socket.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the listener does not start.
     #[track_caller]
     pub fn start_driver(&self) {
         let log = LOGS[0];
-        // It ends with the process namespace.
+        // The background process ends with the PID namespace.
         self.shell(&format!(
             "rm -f {SOCKET}; systemd-socket-activate --listen {SOCKET} --accept --inetd {PROGRAM} >>{log} 2>&1 & echo $! >/run/driver.pid"
         ));
@@ -58,20 +58,20 @@ impl<H: Deref<Target = Host>> Docker<H> {
         });
     }
 
-    /// Stops to accept connections for the driver.
+    /// Stops listening on the driver's socket.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the listener is not running.
     #[track_caller]
     pub fn stop_driver(&self) {
         self.shell(&format!("kill $(cat /run/driver.pid); rm {SOCKET}"));
     }
 
-    /// Lets Docker's calls succeed without reaching the driver, as long as `work` runs. To a driver, that is the same
-    /// as being away for longer than Docker repeats them, which is 15 seconds for each.
+    /// Lets Docker's calls succeed without reaching the driver while `work` runs. This simulates a driver that is down
+    /// for longer than the 15 seconds during which Docker retries each call.
     ///
     /// # Panics
-    /// If the program cannot be replaced.
+    /// If the driver's binary cannot be replaced.
     #[track_caller]
     pub fn lose_calls(&self, work: impl FnOnce()) {
         let answer = r"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}";
@@ -84,7 +84,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// Starts Docker, and waits until it answers.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If Docker does not answer.
     #[track_caller]
     pub fn start_daemon(&self, options: &str) {
         let directories = "--exec-root=/run/docker --data-root=/run/docker-data --storage-driver=vfs";
@@ -98,7 +98,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// Sends a signal to Docker, and waits until it has ended.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If Docker is not running.
     #[track_caller]
     pub fn stop_daemon(&self, signal: &str) {
         let pid = self.shell("cat /run/docker.pid");
@@ -110,7 +110,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
         self.shell("rm -f /run/docker.pid");
     }
 
-    /// The output of the driver and of Docker.
+    /// Returns the output of the driver and of Docker.
     #[must_use]
     pub fn logs(&self) -> String {
         LOGS.map(|log| self.machine.read_file(log).unwrap_or_default()).concat()
@@ -125,7 +125,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// Runs a docker command, and returns its output without the line break.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn command(&self, line: &str) -> String {
         let finished = self.try_command(line);
@@ -136,7 +136,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// Runs a container with these options, and returns its network namespace.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the container does not start.
     #[track_caller]
     pub fn run_container(&self, name: &str, options: &str) -> Sandbox {
         let group = self.machine.control_group();
@@ -144,10 +144,10 @@ impl<H: Deref<Target = Host>> Docker<H> {
         self.container(name)
     }
 
-    /// The network namespace of a running container, which exists as long as this value.
+    /// Opens a running container's network namespace. The returned value keeps the namespace alive.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the container is not running.
     #[must_use]
     #[track_caller]
     pub fn container(&self, name: &str) -> Sandbox {
@@ -155,7 +155,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
         self.machine.sandbox_of_process(name, pid.parse().expect("a process id"))
     }
 
-    /// What `docker inspect` shows of a container in a network.
+    /// Returns a container's endpoint in a network, as `docker inspect` shows it.
     ///
     /// # Panics
     /// If there is no such container.
@@ -170,7 +170,7 @@ impl<H: Deref<Target = Host>> Docker<H> {
     /// Runs `cnm`, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn cnm(&self, line: &str) -> String {
         self.machine.try_cnm(&[], line).expect_success()

@@ -1,4 +1,4 @@
-//! A container image with busybox. It is created by the tests, so that nothing must be downloaded.
+//! A container image with busybox. It is created by the tests, so that nothing has to be downloaded.
 
 use std::fmt::Write as _;
 use std::fs;

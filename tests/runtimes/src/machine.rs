@@ -21,8 +21,8 @@ const RUNTIME_FILES: &[&str] = &[
     "file /run/runc/",
 ];
 
-/// Kills all processes of the PID namespace, and deletes the network namespaces, links, firewall rules and files in
-/// `/run` of runtimes and plugins. The first process waits for `cat`, so that stays.
+/// A script that simulates a power failure. It kills the processes of the PID namespace, and deletes the network
+/// namespaces, links, firewall rules and `/run` files of runtimes and plugins. It spares `cat`, for which PID 1 waits.
 const LOSE_POWER: &str = r#"
 for process in /proc/[0-9]*; do
     case ${process#/proc/}:$(cat $process/comm) in 1:* | $$:* | *:cat) ;; *) pids="$pids ${process#/proc/}" ;; esac
@@ -45,7 +45,7 @@ pub struct Machine<H: Deref<Target = Host> = Box<Host>> {
     unshare: Mutex<Option<Running>>,
     #[expect(dead_code, reason = "`init` ends when this pipe is closed")]
     alive: PipeWriter,
-    /// The first process in the PID namespace. This is its id outside.
+    /// The first process of the PID namespace, by its PID outside of the namespace.
     init: Pid,
     directory: TempDir,
     host: H,
@@ -77,7 +77,8 @@ impl<H: Deref<Target = Host>> Machine<H> {
         let directory = tempfile::Builder::new().prefix("cnm-").tempdir().expect("a temporary directory");
         host.run("mount --make-shared /run");
         // `init` reaps orphaned processes. It ends when its input is closed, also if the test is killed, and the kernel
-        // then ends all processes in the PID namespace. By its name, DEL knows that it may leave a child.
+        // then ends all processes in the PID namespace. The name `tini` tells DEL that PID 1 reaps orphans, so that DEL
+        // may leave a child behind.
         let script =
             "mount -t proc proc /proc && printf tini >/proc/1/comm && exec 3<&0 && { cat <&3 >/dev/null & } && wait";
         let (input, alive) = pipe().expect("a pipe");
@@ -100,19 +101,19 @@ impl<H: Deref<Target = Host>> Machine<H> {
         Self { unshare: Mutex::new(Some(unshare)), alive, init, directory, host }
     }
 
-    /// A path in the temporary directory.
+    /// Returns a path in the temporary directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// A path in the temporary directory as text.
+    /// Returns a path in the temporary directory as text.
     #[must_use]
     pub fn file(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 
-    /// The control group for containers. It is deleted with the machine.
+    /// Returns the control group for containers. It is deleted with the machine.
     #[must_use]
     pub fn control_group(&self) -> String {
         let name = self.directory.path().file_name().map(|name| name.to_string_lossy().into_owned());
@@ -155,7 +156,7 @@ impl<H: Deref<Target = Host>> Machine<H> {
     /// Runs a shell script in the PID namespace, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the script fails.
     #[track_caller]
     pub fn shell(&self, script: &str) -> String {
         self.try_shell(script).expect_success()
@@ -169,44 +170,46 @@ impl<H: Deref<Target = Host>> Machine<H> {
         self.shell("/root/cnm/cnm install; rm -r /root/cnm");
     }
 
-    /// Unmounts the control groups in the PID namespace. This is for runtimes whose groups have fixed names, which all
+    /// Unmounts the control groups in the PID namespace. This is for runtimes whose cgroups have fixed names, which all
     /// tests and the machine would share.
     #[track_caller]
     pub(crate) fn unmount_control_groups(&self) {
-        // The machine's `/sys` is mounted below that of the host, and runtimes find it in `/proc/self/mountinfo`.
+        // The real machine's `/sys` is still mounted beneath the test host's `/sys`, and runtimes would find it in
+        // `/proc/self/mountinfo`.
         self.shell("while mountpoint -q /sys; do umount --lazy /sys; done; mount -t sysfs sysfs /sys");
     }
 
     /// Ends all processes in the PID namespace without DEL, and deletes what does not survive a reboot.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the script fails.
     #[track_caller]
     pub fn lose_power(&self) {
         let _ = self.run_with_env(&[], "sh", &["-c", LOSE_POWER]).expect_success();
     }
 
-    /// The network namespace of a process. `pid` is its id in the PID namespace.
+    /// Returns the network namespace of a process. `pid` is its id in the PID namespace.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there is no such process.
     #[must_use]
     #[track_caller]
     pub fn sandbox_of_process(&self, name: &str, pid: i64) -> Sandbox {
         self.host.open_sandbox(name, &format!("/proc/{}/root/proc/{pid}/ns/net", self.init))
     }
 
-    /// The state as far as plugins could change it. Hides [`Host::snapshot`].
+    /// Takes a snapshot of the state that plugins could change, without the runtimes' files. Shadows
+    /// [`Host::snapshot`].
     #[must_use]
     #[track_caller]
     pub fn snapshot(&self) -> Snapshot {
         self.host.snapshot().without(RUNTIME_FILES)
     }
 
-    /// Checks that the state is (within 30 seconds) the same as `before`. Hides [`Host::assert_unchanged`].
+    /// Checks that the state equals `before` within 30 seconds. Shadows [`Host::assert_unchanged`].
     ///
     /// # Panics
-    /// With the differences.
+    /// If the state still differs. The message lists the differences.
     #[track_caller]
     pub fn assert_unchanged(&self, before: &Snapshot) {
         eventually("something is left", || before.compare(&self.snapshot()));
@@ -215,7 +218,7 @@ impl<H: Deref<Target = Host>> Machine<H> {
     /// Checks that no process is left, except those whose command line contains one of `expected`.
     ///
     /// # Panics
-    /// With the command lines of the others.
+    /// If another process is left. The message shows its command line.
     #[track_caller]
     pub fn assert_no_processes(&self, expected: &[&str]) {
         eventually("processes are left", || {
@@ -248,8 +251,8 @@ impl<H: Deref<Target = Host>> Drop for Machine<H> {
         if let Some(unshare) = self.unshare.get_mut().ok().and_then(Option::take) {
             let _ = unshare.finish();
         }
-        // The processes `nsenter` are outside the PID namespace. They end a moment after those that they have started.
-        // A process without a command line is ending.
+        // The `nsenter` processes are outside the PID namespace, and exit a moment after their children. A process
+        // without a command line is exiting.
         let enters = format!("nsenter --target={} ", self.init);
         if !std::thread::panicking() {
             eventually("nsenter ends", || {
@@ -267,13 +270,13 @@ impl<H: Deref<Target = Host>> Drop for Machine<H> {
     }
 }
 
-/// Deletes a control group and those in it.
+/// Deletes a cgroup and its descendants.
 fn remove_groups(group: &Path) {
     for entry in fs::read_dir(group).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_groups(&entry.path());
         }
     }
-    // Ignore the error: it does not exist in each hierarchy.
+    // Ignore the error: the cgroup does not exist in every hierarchy.
     let _ = fs::remove_dir(group);
 }

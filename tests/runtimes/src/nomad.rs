@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::Machine;
 
-/// The configuration of both agents. Without it, Nomad would look for updates and for Consul.
+/// The configuration that keeps Nomad's server and client from looking for updates and for Consul.
 const OFFLINE: &str = r#"
 disable_update_check = true
 consul {
@@ -20,7 +20,7 @@ consul {
 }
 "#;
 
-/// The fingerprinters of the client. Among the others are those that ask the metadata servers of clouds.
+/// The fingerprinters that Nomad's client may run. The list omits the ones that query cloud metadata servers.
 const FINGERPRINTERS: &str = "arch,bridge,cgroup,cni,cpu,host,memory,network,nomad,plugins_cni,signal,storage";
 
 /// A Nomad client on its own machine. The first host of a cluster also has the server.
@@ -38,18 +38,18 @@ pub struct Nomad<'h> {
 /// An allocation: the tasks of a group on one host, which share a network namespace.
 #[derive(Debug, Clone)]
 pub struct Allocation {
-    /// Its UUID, which is also the plugins' container id.
+    /// The allocation's UUID, which is also the plugins' container id.
     pub id: String,
-    /// `pending`, `running`, `complete`, `failed` or `lost`.
+    /// The allocation's status: `pending`, `running`, `complete`, `failed` or `lost`.
     pub status: String,
-    /// The name of its node.
+    /// The name of the allocation's node.
     pub node: String,
-    /// The messages of its tasks, which contain the plugins' errors.
+    /// The messages of the allocation's tasks, which contain the plugins' errors.
     pub events: Vec<String>,
 }
 
 impl Allocation {
-    /// The id that Nomad's commands show.
+    /// Returns the id that Nomad's commands show.
     #[must_use]
     pub fn short_id(&self) -> &str {
         &self.id[..8]
@@ -57,8 +57,8 @@ impl Allocation {
 }
 
 impl<'h> Nomad<'h> {
-    /// Installs cnm and Nomad on a host with a [`Root`](cnm_tests::Root), which has this `address`. `server` is that of
-    /// the host with the server. Nomad does not run yet, because it reads the networks only at its start.
+    /// Installs cnm and Nomad on a host with a [`Root`](cnm_tests::Root), which has this `address`. `server` is the
+    /// address of Nomad's server. Nomad does not run yet, because it reads the networks only at its start.
     ///
     /// # Panics
     /// If a program is missing.
@@ -69,7 +69,7 @@ impl<'h> Nomad<'h> {
         machine.install_cnm();
         machine.unmount_control_groups();
 
-        // Of the machine's files, the host sees only the temporary directory.
+        // Copy the binary to the temporary directory: the test host sees no other files of the real machine.
         let (binary, copy) = (find_binary(), machine.path("nomad"));
         fs::hard_link(&binary, &copy).or_else(|_| fs::copy(&binary, &copy).map(drop)).expect("copy Nomad");
         machine.run(&format!("ln -s {} /usr/local/bin/nomad", copy.display()));
@@ -79,7 +79,7 @@ impl<'h> Nomad<'h> {
         Self { machine, address, server }
     }
 
-    /// The name of this host's node.
+    /// Returns the name of this host's node.
     #[must_use]
     pub fn node(&self) -> String {
         self.address.to_string()
@@ -88,13 +88,13 @@ impl<'h> Nomad<'h> {
     /// Starts the agents of this host, and waits until the client can run jobs.
     ///
     /// # Panics
-    /// If they do not start.
+    /// If an agent does not start.
     #[track_caller]
     pub fn start_agents(&self) {
         if self.address == self.server {
             self.start_agent("server");
             self.wait_for("the server is the leader", "/v1/status/leader", |leader| leader != "");
-            // It signs the identity of the client.
+            // The server needs its key to sign the client's identity.
             self.wait_for("the server has a key", "/.well-known/jwks.json", |set| set["keys"][0].is_object());
         }
 
@@ -107,7 +107,7 @@ impl<'h> Nomad<'h> {
 
     #[track_caller]
     fn start_agent(&self, role: &str) {
-        // It ends with the PID namespace.
+        // The background process ends with the PID namespace.
         self.shell(&format!("nomad agent -config /etc/nomad/{role}.hcl >>/var/log/nomad-{role}.log 2>&1 &"));
     }
 
@@ -125,7 +125,7 @@ impl<'h> Nomad<'h> {
         serde_json::from_slice(&response.stdout).map_err(|error| format!("{path}: {error}: {}", response.error_text()))
     }
 
-    /// The output of the agents.
+    /// Returns the output of the agents.
     #[must_use]
     pub fn logs(&self) -> String {
         ["server", "client"]
@@ -143,14 +143,14 @@ impl<'h> Nomad<'h> {
     /// Submits a job in HCL, and does not wait for it.
     ///
     /// # Panics
-    /// If Nomad refuses it.
+    /// If Nomad rejects the job.
     #[track_caller]
     pub fn submit(&self, job: &str) {
         self.write_file("/root/job.nomad.hcl", job);
         let _ = self.try_command("job run -detach /root/job.nomad.hcl").expect_success();
     }
 
-    /// The allocations of a job on all hosts, the newest one first.
+    /// Returns the allocations of a job on all hosts, the newest one first.
     ///
     /// # Panics
     /// If the server does not answer.
@@ -163,10 +163,10 @@ impl<'h> Nomad<'h> {
         list.iter().map(parse_allocation).collect()
     }
 
-    /// The network namespace of an allocation on this host, which exists as long as this value.
+    /// Opens the network namespace of an allocation on this host. The returned value keeps the namespace alive.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the allocation has no network namespace.
     #[must_use]
     #[track_caller]
     pub fn sandbox_of(&self, allocation: &Allocation) -> Sandbox {

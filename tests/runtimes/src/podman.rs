@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{Machine, image};
 
-/// What podman needs.
+/// The binaries that podman needs.
 const PROGRAMS: &[&str] = &["podman", "conmon", "runc"];
 /// The directory of netavark's drivers, as in the Makefile.
 const DRIVERS: &str = "/usr/local/libexec/netavark";
@@ -41,7 +41,7 @@ impl Podman {
 
 impl<H: Deref<Target = Host>> Podman<H> {
     /// Prepares podman 5 or 6 and its image on a host whose root file system is
-    /// [`Root::with_podman`](cnm_tests::Root::with_podman). Our drivers are installed.
+    /// [`Root::with_podman`](cnm_tests::Root::with_podman). cnm's drivers are installed.
     ///
     /// # Panics
     /// If a program is missing or the image cannot be imported.
@@ -95,7 +95,7 @@ impl<H: Deref<Target = Host>> Podman<H> {
     /// Runs a podman command, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn command(&self, line: &str) -> String {
         self.try_command(line).expect_success()
@@ -104,7 +104,7 @@ impl<H: Deref<Target = Host>> Podman<H> {
     /// Runs a container with these options, and returns its network namespace.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the container does not start.
     #[track_caller]
     pub fn run_container(&self, name: &str, options: &str) -> Sandbox {
         let group = self.control_group();
@@ -114,10 +114,10 @@ impl<H: Deref<Target = Host>> Podman<H> {
         self.container(name)
     }
 
-    /// The output of `podman inspect` for a container.
+    /// Returns the output of `podman inspect` for a container.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there is no such container.
     #[must_use]
     #[track_caller]
     pub fn inspect(&self, name: &str) -> Value {
@@ -126,10 +126,10 @@ impl<H: Deref<Target = Host>> Podman<H> {
         all[0].clone()
     }
 
-    /// The network namespace of a running container, which exists as long as this value.
+    /// Opens a running container's network namespace. The returned value keeps the namespace alive.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the container is not running.
     #[must_use]
     #[track_caller]
     pub fn container(&self, name: &str) -> Sandbox {
@@ -141,7 +141,7 @@ impl<H: Deref<Target = Host>> Podman<H> {
     /// Stops and removes a container.
     ///
     /// # Panics
-    /// If that fails.
+    /// If podman fails or prints an error.
     #[track_caller]
     pub fn remove_container(&self, name: &str) {
         let output = self.try_command(&format!("rm --force --time 0 {name}"));
@@ -151,12 +151,12 @@ impl<H: Deref<Target = Host>> Podman<H> {
     }
 }
 
-/// Mounts version 2 of the control groups, because podman 6 refuses version 1.
+/// Mounts cgroup v2, because podman 6 refuses cgroup v1.
 pub(crate) fn mount_control_groups(host: &Host) {
     host.run("mount -t cgroup2 cgroup2 /sys/fs/cgroup");
 }
 
-/// The part of podman's configuration that selects the CNI backend.
+/// Returns the part of podman's configuration that selects the CNI backend.
 fn cni_settings(machine: &Machine, plugins: &Plugins) -> String {
     format!(
         "[network]\nnetwork_backend = \"cni\"\ncni_plugin_dirs = [\"{}\"]\nnetwork_config_dir = \"{}\"\n",
@@ -167,7 +167,7 @@ fn cni_settings(machine: &Machine, plugins: &Plugins) -> String {
 
 /// Writes podman's configuration. `network` is the part about networks.
 fn write_config<H: Deref<Target = Host>>(machine: &Machine<H>, network: &str) {
-    // No limit for processes, because some machines have it only in version 1 of the control groups.
+    // Set no PID limit, because some machines have the `pids` controller only in cgroup v1.
     let content = format!(
         "{network}[engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\n\
          [containers]\npids_limit = 0\ndefault_ulimits = [\"nofile=1024:4096\", \"nproc=1024:1024\"]\n",

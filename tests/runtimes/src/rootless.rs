@@ -12,7 +12,7 @@ const HOME: &str = "/home/joe";
 /// The user's `XDG_RUNTIME_DIR`.
 const RUNTIME_DIRECTORY: &str = "/run/user/1000";
 
-/// podman of a user, with the image `local/busybox` and our drivers.
+/// podman run by an unprivileged user, with the image `local/busybox` and cnm's drivers.
 #[derive(Debug)]
 pub struct RootlessPodman {
     machine: Machine,
@@ -40,7 +40,7 @@ impl RootlessPodman {
         let archive = image::root_archive(&machine);
         for line in [
             "useradd --create-home --uid 1000 joe",
-            // containerd creates it with this mode.
+            // containerd creates `/etc/cni` with mode 700.
             "install -d -m 700 /etc/cni /etc/cni/net.d",
             &format!("install -d -o joe {RUNTIME_DIRECTORY}"),
             "mkdir -p /opt/cni /usr/local/libexec/netavark",
@@ -78,7 +78,7 @@ impl RootlessPodman {
     /// Runs a podman command as the user, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn command(&self, line: &str) -> String {
         self.try_command(line).expect_success()

@@ -19,8 +19,8 @@ umount /mnt
 exec unshare --cgroup --ipc --uts --mount --pid --fork --kill-child --propagation private sh -ec "$2"
 "#;
 
-/// Starts systemd. It cannot change devices, sysctls (except those of the network namespace), control groups and
-/// temporary files of the machine.
+/// A script that starts systemd, and keeps it from changing the real machine's devices, global sysctls, cgroups and
+/// temporary files.
 ///
 /// systemd deletes everything in `/tmp` when it starts, and hosts of tests share the directory for temporary files with
 /// the machine. So both are hidden first. `sh -e` ends if that fails.
@@ -51,7 +51,7 @@ exec /lib/systemd/systemd --unit=sysinit.target
 /// A [`Machine`] on which systemd runs.
 #[derive(Debug)]
 pub struct Systemd {
-    /// It is dropped first, which ends systemd.
+    /// Must be the first field: dropping the machine ends systemd.
     machine: Machine,
     process: Running,
 }
@@ -60,7 +60,7 @@ impl Systemd {
     /// Starts systemd, and waits until services can be started.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If systemd does not start.
     #[must_use]
     #[track_caller]
     pub fn start(machine: Machine) -> Self {
@@ -75,7 +75,7 @@ impl Systemd {
         systemd
     }
 
-    /// The machine on which it runs.
+    /// Returns the machine on which systemd runs.
     #[must_use]
     pub const fn machine(&self) -> &Machine {
         &self.machine
@@ -88,7 +88,7 @@ impl Systemd {
     #[must_use]
     #[track_caller]
     pub fn shut_down(self) -> Machine {
-        // It may be killed before it has ended.
+        // Ignore the result: the shutdown may kill `systemctl` before it exits.
         let _ = self.try_run("systemctl exit");
         let _ = self.process.finish();
         self.machine
@@ -116,7 +116,7 @@ impl Systemd {
     /// Runs a command line in the namespaces of systemd, which must succeed, and returns its standard output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn run(&self, line: &str) -> String {
         self.try_run(line).expect_success()

@@ -16,7 +16,7 @@ pub struct Call<'h> {
     input: Vec<u8>,
     /// A redirection that a shell adds to the command.
     redirect: &'static str,
-    /// Standard output is a pipe without a reader.
+    /// Whether standard output is a pipe without a reader.
     stdout_without_reader: bool,
     /// A program, with arguments, that runs the plugin, e.g. strace.
     wrapper: Vec<String>,
@@ -48,7 +48,7 @@ impl<'h> Call<'h> {
         }
     }
 
-    /// The host on which it will run.
+    /// Returns the host on which the plugin will run.
     #[must_use]
     pub fn host(&self) -> &'h Host {
         self.host
@@ -83,7 +83,7 @@ impl<'h> Call<'h> {
         self
     }
 
-    /// Sets container id and namespace to those of a sandbox, and the interface to `eth0`.
+    /// Takes `CNI_CONTAINERID` and `CNI_NETNS` from a sandbox, and sets `CNI_IFNAME` to `eth0`.
     pub fn sandbox(self, sandbox: &Sandbox) -> Self {
         self.netns(sandbox.path()).container(sandbox.name()).ifname("eth0")
     }
@@ -120,7 +120,7 @@ impl<'h> Call<'h> {
         self
     }
 
-    /// Runs the plugin by another program, e.g. `strace -f`.
+    /// Runs the plugin under another program, e.g. `strace -f`.
     pub fn with_wrapper(mut self, wrapper: &str) -> Self {
         self.wrapper = wrapper.split_whitespace().map(String::from).collect();
         self
@@ -169,13 +169,13 @@ pub struct RunningCall {
 }
 
 impl RunningCall {
-    /// Its process, e.g. to send it a signal.
+    /// Returns the plugin's process, e.g. to send it a signal.
     #[must_use]
     pub fn process(&self) -> &Running {
         &self.running
     }
 
-    /// Waits until it ends.
+    /// Waits until the plugin exits.
     #[track_caller]
     pub fn finish(self) -> Outcome {
         let Finished { status, stdout, stderr, .. } = self.running.finish();

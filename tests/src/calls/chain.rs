@@ -8,7 +8,7 @@ use crate::{Call, Host, Outcome, Plugins};
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chain {
     list: Value,
-    /// Other plugins than those of the host.
+    /// The plugins to call instead of the host's plugins.
     plugins: Option<Plugins>,
 }
 
@@ -23,12 +23,12 @@ pub struct Attachment {
     pub netns: String,
     /// `CNI_ARGS`.
     pub args: String,
-    /// The values of capabilities by name. Each plugin gets those that its configuration declares.
+    /// The values of capabilities by name. Each plugin gets the capabilities that its configuration declares.
     pub capabilities: Value,
 }
 
 impl Attachment {
-    /// A copy with an empty `CNI_NETNS`: most runtimes call DEL after the container has ended.
+    /// Returns a copy with an empty `CNI_NETNS`: most runtimes call DEL after the container has ended.
     #[must_use]
     pub fn without_namespace(&self) -> Self {
         Self { netns: String::new(), ..self.clone() }
@@ -36,19 +36,19 @@ impl Attachment {
 }
 
 impl Chain {
-    /// The list from its JSON document.
+    /// Creates the chain from the JSON of a configuration list.
     #[must_use]
     pub fn new(list: Value) -> Self {
         Self { list, plugins: None }
     }
 
-    /// A copy that calls the plugins of another directory.
+    /// Returns a copy that calls the plugins of another directory.
     #[must_use]
     pub fn with_plugins(&self, plugins: &Plugins) -> Self {
         Self { plugins: Some(plugins.clone()), ..self.clone() }
     }
 
-    /// A copy with one more plugin, which is called after the others. `plugin` is its configuration.
+    /// Returns a copy with one more plugin, which is called after the others. `plugin` is its configuration.
     ///
     /// # Panics
     /// If the list has no plugins.
@@ -59,7 +59,7 @@ impl Chain {
         chain
     }
 
-    /// A copy with another `cniVersion`.
+    /// Returns a copy with another `cniVersion`.
     #[must_use]
     pub fn version(&self, version: &str) -> Self {
         let mut chain = self.clone();
@@ -67,13 +67,13 @@ impl Chain {
         chain
     }
 
-    /// The name of the network.
+    /// Returns the name of the network.
     #[must_use]
     pub fn name(&self) -> &str {
         self.list["name"].as_str().unwrap_or_default()
     }
 
-    /// The types of its plugins.
+    /// Returns the `type` of each plugin in the chain.
     #[must_use]
     pub fn kinds(&self) -> Vec<String> {
         self.plugins().iter().map(kind).collect()
@@ -83,7 +83,7 @@ impl Chain {
         self.list["plugins"].as_array().cloned().unwrap_or_default()
     }
 
-    /// The configuration for one plugin.
+    /// Returns the configuration for one plugin.
     fn input(&self, plugin: &Value, extra: &[(&str, Value)]) -> Vec<u8> {
         let mut conf = plugin.clone();
         conf["name"] = self.list["name"].clone();
@@ -118,7 +118,7 @@ impl Chain {
     /// Runs ADD of all plugins. Returns the last result, which a runtime caches.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed. A runtime then calls [`Chain::del`] without a result.
+    /// Returns the outcome of the plugin that failed. A runtime then calls [`Chain::del`] without a result.
     #[track_caller]
     pub fn add(&self, host: &Host, at: &Attachment) -> Result<Value, Outcome> {
         let mut result = None;
@@ -135,7 +135,7 @@ impl Chain {
     /// Runs CHECK of all plugins until one fails.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     #[track_caller]
     pub fn check(&self, host: &Host, at: &Attachment, result: &Value) -> Result<(), Outcome> {
         self.plugins()
@@ -146,7 +146,7 @@ impl Chain {
     /// Runs DEL of all plugins in reverse order until one fails. `result` is `None` after a failed ADD.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     #[track_caller]
     pub fn del(&self, host: &Host, at: &Attachment, result: Option<&Value>) -> Result<(), Outcome> {
         self.plugins()
@@ -158,17 +158,17 @@ impl Chain {
     /// Runs STATUS of all plugins until one fails.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     #[track_caller]
     pub fn status(&self, host: &Host) -> Result<(), Outcome> {
         let ask = |plugin: &Value| self.call_plugin(host, "STATUS", plugin, &[]).run();
         self.plugins().iter().try_for_each(|plugin| expect_silent_success(ask(plugin)))
     }
 
-    /// Runs GC of all plugins until one fails. Like libcni 1.2.3, it sends `valid` by two keys.
+    /// Runs GC of all plugins until one fails. Like libcni 1.2.3, it sends `valid` under two JSON keys.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     #[track_caller]
     pub fn gc(&self, host: &Host, valid: &Value) -> Result<(), Outcome> {
         let extra = ["cni.dev/valid-attachments", "cni.dev/attachments"].map(|key| (key, valid.clone()));
@@ -179,7 +179,7 @@ impl Chain {
     /// Checks that all plugins support the version of the list. podman and CRI-O ignore a network if one does not.
     ///
     /// # Panics
-    /// If one does not.
+    /// If a plugin does not support the version.
     #[track_caller]
     pub fn assert_version_supported(&self, host: &Host) {
         for kind in self.kinds() {
@@ -195,7 +195,7 @@ fn kind(plugin: &Value) -> String {
     plugin["type"].as_str().unwrap_or_default().to_owned()
 }
 
-/// The outcome of a call that must print nothing if it succeeds.
+/// Turns the outcome of a call into a `Result`. A successful call must print nothing.
 #[track_caller]
 fn expect_silent_success(outcome: Outcome) -> Result<(), Outcome> {
     if !outcome.status.success() {

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 pub struct Conf(Map<String, Value>);
 
 impl Conf {
-    /// A configuration with version 1.0.0, a type and a name.
+    /// Creates a configuration with version 1.0.0, a type and a name.
     #[must_use]
     pub fn new(kind: &str, name: &str) -> Self {
         let mut map = Map::new();
@@ -19,19 +19,19 @@ impl Conf {
         Self(map)
     }
 
-    /// A network of the plugin `bridge`, with the bridge `br-<name>`.
+    /// Returns a network of the plugin `bridge`, with the bridge `br-<name>`.
     #[must_use]
     pub fn bridge(name: &str) -> Self {
         Self::new("bridge", name).with("bridge", format!("br-{name}"))
     }
 
-    /// A macvlan network with the host's `eth0` as master.
+    /// Returns a macvlan network with the host's `eth0` as master.
     #[must_use]
     pub fn macvlan(name: &str) -> Self {
         Self::new("macvlan", name).with("master", "eth0")
     }
 
-    /// A configuration for the IPAM plugin host-local.
+    /// Returns a configuration for the IPAM plugin host-local.
     #[must_use]
     pub fn host_local(name: &str) -> Self {
         Self::new("bridge", name).with("ipam", json!({ "type": "host-local" }))
@@ -89,7 +89,7 @@ impl Conf {
         self.ipam("routes", routes)
     }
 
-    /// With `isDefaultGateway` and `ipMasq`: containers reach other networks with the host's address.
+    /// Sets `isDefaultGateway` and `ipMasq`, so that containers reach other networks with the host's address.
     #[must_use]
     pub fn with_nat(self) -> Self {
         self.with("isDefaultGateway", true).with("ipMasq", true)
@@ -109,25 +109,25 @@ impl Conf {
         self.with("cni.dev/valid-attachments", list)
     }
 
-    /// The type of the plugin.
+    /// Returns the type of the plugin.
     #[must_use]
     pub fn kind(&self) -> &str {
         self.0.get("type").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The network's name.
+    /// Returns the network's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.0.get("name").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The name of its bridge.
+    /// Returns the name of the network's bridge.
     #[must_use]
     pub fn bridge_name(&self) -> &str {
         self.0.get("bridge").and_then(Value::as_str).unwrap_or("cni0")
     }
 
-    /// The JSON text.
+    /// Returns the configuration as JSON.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         self.to_string().into_bytes()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{Call, Outcome};
 
-/// System calls that change only the process itself. What a killed plugin leaves is the same before and after them.
+/// System calls that change only the process itself, so that a kill before or after them leaves the same state.
 const WITHOUT_EFFECT: &[&str] = &[
     "arch_prctl",
     "brk",
@@ -45,9 +45,9 @@ pub struct SystemCalls(pub BTreeMap<String, usize>);
 /// A system call at whose entry a plugin is killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KillPoint {
-    /// Its name.
+    /// The system call's name.
     pub system_call: String,
-    /// The number of the call, from 1, among those with this name.
+    /// Which call of this system call kills the plugin, counted from 1.
     pub number: usize,
 }
 
@@ -81,7 +81,7 @@ impl SystemCalls {
     /// Checks that the plugin has not started another program.
     ///
     /// # Panics
-    /// With the system call that did.
+    /// If the plugin has started a program. The message names the system call.
     #[track_caller]
     pub fn assert_starts_no_program(&self) {
         for name in ["fork", "vfork", "clone", "clone3", "execve"] {
@@ -89,7 +89,7 @@ impl SystemCalls {
         }
     }
 
-    /// The system calls at which a killed plugin can leave different things, in a fixed order.
+    /// Returns the system calls at which a killed plugin can leave different state, in a fixed order.
     #[must_use]
     pub fn kill_points(&self) -> Vec<KillPoint> {
         let is_alone = !WITH_OTHERS.iter().any(|name| self.0.contains_key(*name));
@@ -102,8 +102,8 @@ impl SystemCalls {
 }
 
 impl KillPoint {
-    /// The netlink messages with which `call` changes the network: those that request an acknowledgement. The first is
-    /// omitted, because nothing has changed before it.
+    /// Returns a kill point before each netlink message with which `call` changes the network, recognised by its
+    /// request for an acknowledgement. The first message is omitted, because nothing has changed before it.
     ///
     /// # Panics
     /// If strace is missing.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::process::{CONDITION_TIMEOUT, repeat};
 use crate::{Call, Conf, Host, KillPoint, Sandbox, Snapshot, SystemCalls};
 
-/// A test of many system calls is divided into so many parts, which nextest runs in parallel.
+/// The number of parts into which a kill test is split, so that nextest runs them in parallel.
 const PARTS: usize = 4;
 
 /// Defines the tests `<name>::part_1` to `<name>::part_4`, which call `fn <name>(part: usize)` in the same module.
@@ -48,7 +48,7 @@ pub struct KillTest {
 }
 
 impl KillTest {
-    /// A test of a plugin that creates an interface.
+    /// Creates a test of a plugin that creates an interface.
     #[must_use]
     #[track_caller]
     pub fn new(host: Host, conf: Conf) -> Self {
@@ -57,7 +57,7 @@ impl KillTest {
         Self::with_sandbox(host, conf, sandbox)
     }
 
-    /// A test of a chained plugin. `previous` is the result of the plugins before it.
+    /// Returns a test of a chained plugin. `previous` is the result of the plugins before it.
     #[must_use]
     #[track_caller]
     pub fn chained(host: Host, conf: Conf, sandbox: Sandbox, previous: &Value) -> Self {
@@ -66,7 +66,7 @@ impl KillTest {
         Self { before: test.host.snapshot(), ..test }
     }
 
-    /// A test on a host that is already prepared.
+    /// Returns a test on a host that is already prepared.
     #[must_use]
     #[track_caller]
     pub fn with_sandbox(host: Host, conf: Conf, sandbox: Sandbox) -> Self {
@@ -74,13 +74,13 @@ impl KillTest {
         Self { host, conf, previous: None, sandbox, before }
     }
 
-    /// The host.
+    /// Returns the host.
     #[must_use]
     pub const fn host(&self) -> &Host {
         &self.host
     }
 
-    /// The sandbox.
+    /// Returns the sandbox.
     #[must_use]
     pub const fn sandbox(&self) -> &Sandbox {
         &self.sandbox
@@ -96,7 +96,7 @@ impl KillTest {
     /// Kills ADD at each system call. After each, `clean_up` must restore the state of the host.
     ///
     /// # Panics
-    /// With the differences.
+    /// If the state is not restored. The message lists the differences.
     #[track_caller]
     pub fn kill_add(&self, part: usize, clean_up: impl Fn(&Self)) {
         self.kill(part, |_| {}, |test| test.call("ADD"), clean_up, Self::compare_with_before);
@@ -105,7 +105,7 @@ impl KillTest {
     /// Kills DEL at each system call. After each, `clean_up` must restore the state of the host.
     ///
     /// # Panics
-    /// With the differences.
+    /// If the state is not restored. The message lists the differences.
     #[track_caller]
     pub fn kill_del(&self, part: usize, clean_up: impl Fn(&Self)) {
         self.kill(part, Self::add, |test| test.call("DEL"), clean_up, Self::compare_with_before);
@@ -114,7 +114,7 @@ impl KillTest {
     /// For each system call of this part: runs `prepare`, kills `call` there, runs `clean_up` and then `check`.
     ///
     /// # Panics
-    /// With the error of `check`.
+    /// If `check` returns an error.
     #[track_caller]
     pub fn kill<'a>(
         &'a self,
@@ -130,18 +130,18 @@ impl KillTest {
         clean_up(self);
         check(self).expect("the state is restored after a call that was not killed");
         let points = calls.kill_points();
-        // DEL of `bandwidth` has eight.
+        // The shortest call, DEL of `bandwidth`, has eight kill points.
         assert!(points.len() >= 8, "only {points:?}");
         let points: Vec<KillPoint> = points.into_iter().skip(part).step_by(PARTS).collect();
         self.kill_at(&points, 2, prepare, call, clean_up, check);
     }
 
-    /// Kills ADD before each change of the network, which are few enough for slow machines.
+    /// Kills ADD only before each change of the network. These kill points are few enough for slow machines.
     ///
     /// After each kill only the names of the links are compared, and the whole state at the end.
     ///
     /// # Panics
-    /// With the differences.
+    /// If the state is not restored. The message lists the differences.
     #[track_caller]
     pub fn kill_add_before_each_change(&self, clean_up: impl Fn(&Self)) {
         let before = self.links();
@@ -158,7 +158,7 @@ impl KillTest {
         self.compare_with_before().expect("the state is restored after all kills");
     }
 
-    /// The names of all links of the host and the sandbox.
+    /// Returns the names of all links of the host and the sandbox.
     #[track_caller]
     fn links(&self) -> Vec<String> {
         self.host.links().into_iter().chain(self.sandbox.links()).map(|link| link.name).collect()
@@ -197,57 +197,57 @@ impl KillTest {
         );
     }
 
-    /// ADD.
+    /// Runs ADD.
     ///
     /// # Panics
-    /// If it fails.
+    /// If ADD fails.
     #[track_caller]
     pub fn add(&self) {
         self.call("ADD").run().succeeds();
     }
 
-    /// DEL.
+    /// Runs DEL.
     ///
     /// # Panics
-    /// If it fails.
+    /// If DEL fails.
     #[track_caller]
     pub fn del(&self) {
         self.host.del(&self.conf, &self.sandbox).succeeds_silently();
     }
 
-    /// ADD, then DEL.
+    /// Runs ADD, then DEL.
     ///
     /// # Panics
-    /// If one of them fails.
+    /// If ADD or DEL fails.
     #[track_caller]
     pub fn add_and_del(&self) {
         self.add();
         self.del();
     }
 
-    /// DEL with an empty `CNI_NETNS`.
+    /// Runs DEL with an empty `CNI_NETNS`.
     ///
     /// # Panics
-    /// If it fails.
+    /// If DEL fails.
     #[track_caller]
     pub fn del_without_netns(&self) {
         self.host.call("DEL", &self.conf, &self.sandbox).netns("").run().succeeds_silently();
     }
 
-    /// GC without valid attachments.
+    /// Runs GC without valid attachments.
     ///
     /// # Panics
-    /// If it fails.
+    /// If GC fails.
     #[track_caller]
     pub fn gc(&self) {
         self.host.gc(&self.conf).succeeds_silently();
     }
 
-    /// Compares the state of the host with that before the test. Repeats it for up to 30 seconds, because the kernel
+    /// Compares the state of the host with its state before the test. Retries for up to 30 seconds, because the kernel
     /// completes some changes after the plugin has ended.
     ///
     /// # Errors
-    /// With the differences.
+    /// Returns the differences.
     pub fn compare_with_before(&self) -> Result<(), String> {
         repeat(CONDITION_TIMEOUT, || self.before.compare(&self.host.snapshot()))
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 #[derive(Debug, Clone)]
 #[must_use = "say whether it `succeeds` or `fails`"]
 pub struct Outcome {
-    /// The call, for messages.
+    /// A description of the call, for failure messages.
     pub title: String,
     /// Exit status or signal.
     pub status: ExitStatus,
@@ -30,7 +30,7 @@ impl Outcome {
     /// Checks that the call succeeded, and returns its result. `null` if it printed nothing (DEL, CHECK, GC, STATUS).
     ///
     /// # Panics
-    /// If it failed, or printed something else than one JSON document.
+    /// If the call failed, or printed anything but one JSON document.
     #[track_caller]
     pub fn succeeds(&self) -> Value {
         assert!(self.status.success(), "{} failed ({}): {}{}", self.title, self.status, self.stdout, self.stderr);
@@ -43,7 +43,7 @@ impl Outcome {
     /// Checks that the call succeeded and printed nothing.
     ///
     /// # Panics
-    /// If it did not.
+    /// If the call failed or printed something.
     #[track_caller]
     pub fn succeeds_silently(&self) {
         assert_eq!(self.succeeds(), Value::Null, "{} prints a result", self.title);
@@ -52,7 +52,7 @@ impl Outcome {
     /// Checks that an ADD succeeded, and returns its result.
     ///
     /// # Panics
-    /// If it failed or printed no result.
+    /// If the call failed or printed no result.
     #[must_use]
     #[track_caller]
     pub fn result(&self) -> AddResult {
@@ -65,7 +65,7 @@ impl Outcome {
     /// and returns the error.
     ///
     /// # Panics
-    /// If it succeeded, was killed or printed something else.
+    /// If the call succeeded, was killed or printed something else.
     #[must_use]
     #[track_caller]
     pub fn fails(&self) -> Failure {
@@ -82,7 +82,7 @@ impl Outcome {
     /// Checks that the call failed with this code, and that message or details contain all `words`.
     ///
     /// # Panics
-    /// If it did not.
+    /// If the call succeeded or failed differently.
     #[track_caller]
     pub fn fails_with(&self, code: u64, words: &[&str]) -> Failure {
         let failure = self.fails();
@@ -105,11 +105,11 @@ impl Outcome {
 /// An error object of CNI.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// `code`.
+    /// The CNI error code.
     pub code: Option<u64>,
-    /// `msg`.
+    /// The error's message.
     pub msg: String,
-    /// `details`. Empty if absent.
+    /// The error's details. Empty if absent.
     pub details: String,
 }
 
@@ -117,7 +117,7 @@ impl Failure {
     /// Checks that message or details contain all `words`.
     ///
     /// # Panics
-    /// If one is missing.
+    /// If a word is missing.
     #[track_caller]
     pub fn assert_contains(&self, words: &[&str]) {
         let text = format!("{}; {}", self.msg, self.details);
@@ -140,10 +140,10 @@ impl Deref for AddResult {
 }
 
 impl AddResult {
-    /// All addresses with their prefix lengths.
+    /// Returns all addresses with their prefix lengths.
     ///
     /// # Panics
-    /// If one is not an address.
+    /// If an address cannot be parsed.
     #[must_use]
     #[track_caller]
     pub fn addresses(&self) -> Vec<IpNet> {
@@ -156,20 +156,20 @@ impl AddResult {
         old.chain(new).map(parse).collect()
     }
 
-    /// The first address.
+    /// Returns the first address.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the result has no address.
     #[must_use]
     #[track_caller]
     pub fn ip(&self) -> IpAddr {
         self.addresses().first().expect("the result has an address").addr()
     }
 
-    /// The gateway of the n-th address.
+    /// Returns the gateway of the n-th address.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the address has no gateway.
     #[must_use]
     #[track_caller]
     pub fn gateway(&self, n: usize) -> IpAddr {
@@ -177,24 +177,24 @@ impl AddResult {
         text.parse().unwrap_or_else(|error| panic!("gateway {n} of {}: {text:?}: {error}", self.0))
     }
 
-    /// Names of all interfaces.
+    /// Returns the names of all interfaces.
     #[must_use]
     pub fn interfaces(&self) -> Vec<String> {
         let list = self.0["interfaces"].as_array().into_iter().flatten();
         list.map(|interface| interface["name"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
-    /// The name of the veth's end on the host: the second interface.
+    /// Returns the name of the veth's end on the host: the second interface.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the result has no second interface.
     #[must_use]
     #[track_caller]
     pub fn host_link(&self) -> String {
         self.interfaces().get(1).expect("the result has a host interface").clone()
     }
 
-    /// The MAC address of an interface.
+    /// Returns the MAC address of an interface.
     #[must_use]
     pub fn mac(&self, name: &str) -> Option<String> {
         let list = self.0["interfaces"].as_array()?;

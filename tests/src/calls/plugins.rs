@@ -16,8 +16,8 @@ pub struct Plugins {
 }
 
 impl Plugins {
-    /// The plugins under test: those in the directory `CNM_TEST_BIN`. If it is not set, a development build, which the
-    /// first test of a run compiles.
+    /// Returns the plugins under test, from the directory `CNM_TEST_BIN`. Without this variable, returns a development
+    /// build, which the first test of a run compiles.
     #[must_use]
     #[track_caller]
     pub fn under_test() -> Self {
@@ -25,7 +25,7 @@ impl Plugins {
         let directory = DIRECTORY.get_or_init(|| match env::var_os("CNM_TEST_BIN") {
             Some(directory) if !directory.is_empty() => {
                 let directory = PathBuf::from(directory);
-                // Plugins are started in another working directory.
+                // The path must be absolute, because plugins are started in another working directory.
                 directory.canonicalize().unwrap_or_else(|error| {
                     panic!("CNM_TEST_BIN={}: {error}; build the binaries with: make", directory.display())
                 })
@@ -35,10 +35,10 @@ impl Plugins {
         Self { directory: directory.clone() }
     }
 
-    /// The reference plugins of Debian's package containernetworking-plugins.
+    /// Returns the reference plugins of Debian's package containernetworking-plugins.
     ///
     /// # Panics
-    /// If they are not installed.
+    /// If the package is not installed.
     #[must_use]
     #[track_caller]
     pub fn reference() -> Self {
@@ -49,10 +49,10 @@ impl Plugins {
         Self { directory: REFERENCE.into() }
     }
 
-    /// The newest reference plugins, in the directory `CNM_REFERENCE`.
+    /// Returns the newest reference plugins, in the directory `CNM_REFERENCE`.
     ///
     /// # Panics
-    /// If it is not set.
+    /// If `CNM_REFERENCE` is not set.
     #[must_use]
     #[track_caller]
     pub fn newest_reference() -> Self {
@@ -62,10 +62,10 @@ impl Plugins {
         Self { directory: directory.into() }
     }
 
-    /// The binaries of a released version, in the directory `CNM_RELEASED`.
+    /// Returns the binaries of a release such as `0.2.0`, from the directory `$CNM_RELEASED/<version>`.
     ///
     /// # Panics
-    /// If it is not set.
+    /// If `CNM_RELEASED` is not set.
     #[must_use]
     #[track_caller]
     pub fn released(version: &str) -> Self {
@@ -77,7 +77,7 @@ impl Plugins {
     /// Copies the binaries to a directory of a host, as `cargo install` leaves them.
     ///
     /// # Panics
-    /// If one is missing.
+    /// If a binary is missing.
     #[track_caller]
     pub fn copy_to(&self, host: &crate::Namespace, directory: &str) {
         let programs = ["cnm", "cnm-resolver", "overlay-agent"].map(|program| (program, program));
@@ -99,16 +99,16 @@ impl Plugins {
         env::var_os("CNM_RELEASED").is_some_and(|releases| self.directory.parent() == Some(Path::new(&releases)))
     }
 
-    /// The directory, for `CNI_PATH`.
+    /// Returns the directory, for `CNI_PATH`.
     #[must_use]
     pub fn directory(&self) -> &str {
         self.directory.to_str().expect("the directory's path is UTF-8")
     }
 
-    /// The executable of a plugin.
+    /// Returns the executable of a plugin.
     ///
     /// # Panics
-    /// If it is missing.
+    /// If the plugin is missing.
     #[must_use]
     #[track_caller]
     pub fn program(&self, kind: &str) -> PathBuf {
@@ -122,7 +122,7 @@ fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in a workspace")
 }
 
-/// The directory of everything that is built.
+/// Returns cargo's target directory.
 #[must_use]
 pub fn target_directory() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)

@@ -11,7 +11,7 @@ use super::{Cluster, Family, Node};
 use crate::process::{CONDITION_TIMEOUT, repeat};
 use crate::{Plugins, ServiceManager, eventually};
 
-/// The hosts from which the others learn the cluster.
+/// The numbers of the seed hosts, through which the other hosts join the cluster.
 const SEEDS: [usize; 2] = [1, 2];
 /// The key of all agents: 32 bytes in base64.
 pub const AGENT_KEY: &str = "dGVzdCB0ZXN0IHRlc3QgdGVzdCB0ZXN0IHRlc3QgdGU=";
@@ -64,7 +64,7 @@ impl Agents {
     /// Lets the agent of a host read its configuration again.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the agent is not running.
     #[track_caller]
     pub fn reload(&self, host: &Node) {
         let (pid, _) = process(host);
@@ -80,8 +80,8 @@ impl Agents {
         self.restart_with(host, host.plugins());
     }
 
-    /// Starts the agent of a host again, in the version of these plugins. Like `systemctl start`, it returns when the
-    /// agent is ready.
+    /// Restarts a host's agent with the binary from the directory of `plugins`. Like `systemctl start`, returns when
+    /// the agent is ready.
     ///
     /// # Panics
     /// If the agent is not built, or does not start.
@@ -107,10 +107,10 @@ impl Agents {
         self.hosts.remove(&host.number());
     }
 
-    /// The resident memory of a host's agent, in bytes.
+    /// Returns the resident memory of a host's agent, in bytes.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the agent is not running.
     #[must_use]
     #[track_caller]
     pub fn memory(&self, host: &Node) -> u64 {
@@ -120,10 +120,10 @@ impl Agents {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
-    /// How long a host's agent has used a processor.
+    /// Returns the CPU time that a host's agent has used.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the agent is not running.
     #[must_use]
     #[track_caller]
     pub fn processor_time(&self, host: &Node) -> Duration {
@@ -139,7 +139,7 @@ impl Agents {
     /// Counts how often a host's agent opens a netlink socket of netfilter while `work` runs.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the agent is not running.
     #[track_caller]
     pub fn count_netfilter_sockets(&self, host: &Node, work: impl FnOnce()) -> usize {
         let (pid, _) = process(host);
@@ -153,7 +153,7 @@ impl Agents {
         strace.finish().error_text().matches("NETLINK_NETFILTER").count()
     }
 
-    /// What `cnm overlay --json` prints on a host.
+    /// Returns what `cnm overlay --json` prints on a host.
     ///
     /// # Panics
     /// If the agent does not answer.
@@ -166,7 +166,7 @@ impl Agents {
     /// Waits until `cnm overlay` of a host shows this number of other hosts whose agents run.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the wait times out.
     #[track_caller]
     pub fn wait_for_hosts(&self, host: &Node, count: usize) {
         eventually(&format!("{} knows {count} other hosts", host.label()), || {
@@ -179,7 +179,7 @@ impl Agents {
     /// Waits until `cnm overlay` of a host shows a problem with all these words.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the wait times out.
     #[track_caller]
     pub fn wait_for_problem(&self, host: &Node, words: &[&str]) {
         eventually(&format!("{} reports {words:?}", host.label()), || {
@@ -192,7 +192,7 @@ impl Agents {
     /// Waits until `cnm overlay` of a host shows no problem.
     ///
     /// # Panics
-    /// If it does.
+    /// If the wait times out.
     #[track_caller]
     pub fn wait_for_no_problems(&self, host: &Node) {
         eventually(&format!("{} reports no problem", host.label()), || match self.problems(host) {
@@ -207,7 +207,7 @@ impl Agents {
     }
 }
 
-/// Waits until the agent listens. Those before 0.3.0 do not signal that.
+/// Waits until the agent listens on its socket. Agents before 0.3.0 do not signal readiness.
 fn wait_for_socket(host: &Node) -> Result<(), String> {
     repeat(CONDITION_TIMEOUT, || match host.run("ss -Hx state listening") {
         sockets if sockets.contains("/run/overlay-agent.sock") => Ok(()),
@@ -215,12 +215,12 @@ fn wait_for_socket(host: &Node) -> Result<(), String> {
     })
 }
 
-/// The path of the agent.
+/// Returns the path of the agent.
 fn program(host: &Node) -> String {
     host.plugins().program("overlay-agent").display().to_string()
 }
 
-/// The id and the command line of a host's agent.
+/// Returns the id and the command line of a host's agent.
 #[track_caller]
 fn process(host: &Node) -> (i32, String) {
     let program = program(host);

@@ -5,7 +5,7 @@ use std::io::PipeWriter;
 use super::Node;
 use crate::Running;
 
-/// Programs on a host. They have ended when the drop returns. They also end when the test is killed.
+/// Daemons on a host. Dropping this value ends them and waits for their exit. They also end if the test is killed.
 #[derive(Debug)]
 pub(super) struct Daemon {
     /// The shell that has started the programs, and its standard input. `None` only during the drop.

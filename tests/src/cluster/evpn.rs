@@ -14,7 +14,7 @@ const REFLECTORS: [usize; 2] = [1, 2];
 const HOST_CONF: &str = include_str!("../../../conf-examples/overlay-evpn/host/frr.conf");
 const REFLECTOR_CONF: &str = include_str!("../../../conf-examples/overlay-evpn/reflector/frr.conf");
 
-/// Runs the daemons until its standard input is closed.
+/// A script that runs FRR's daemons until its standard input is closed.
 const START: &str = "
 install -d -o frr -g frr /run/frr
 /usr/lib/frr/zebra -P 0 -s 90000000 --log file:/run/frr/zebra.log &
@@ -27,8 +27,8 @@ read -r _
 
 /// FRR on all hosts of a cluster. The first two hosts are also route reflectors.
 ///
-/// The cluster needs [`Plan::loopback`](super::Plan::loopback): its tunnel addresses are those in the example files.
-/// Drop this value before the cluster. If the test is killed, the daemons end, too.
+/// The cluster needs [`Plan::loopback`](super::Plan::loopback): the example files use these tunnel addresses. Drop this
+/// value before the cluster. If the test is killed, the daemons end, too.
 #[derive(Debug)]
 pub struct Evpn {
     hosts: BTreeMap<usize, Daemon>,
@@ -71,10 +71,10 @@ impl Evpn {
         host.run("rm -rf /run/frr");
     }
 
-    /// Waits until all hosts that are not stopped are connected with all reflectors that are not stopped.
+    /// Waits until every running host is connected to every running route reflector.
     ///
     /// # Panics
-    /// If they are not within 30 seconds.
+    /// If a BGP session is still down after 30 seconds.
     #[track_caller]
     pub fn wait_until_connected(&self, cluster: &Cluster) {
         let running = |number: &usize| cluster.hosts().any(|host| host.number() == *number);
@@ -106,12 +106,12 @@ fn configure(host: &Node) {
     host.run("vtysh -f /run/frr/frr.conf");
 }
 
-/// The example file with the addresses of this host.
+/// Returns the example file with the addresses of this host.
 fn conf(host: &Node) -> String {
     let own = host.vtep(Family::V4);
     match host.number() {
         1 => REFLECTOR_CONF.to_owned(),
-        // The two reflectors have their addresses exchanged.
+        // The second reflector uses the first reflector's file, with their two addresses swapped.
         2 => {
             let swap = |line: &str| match line {
                 _ if line.contains("router-id") => format!(" bgp router-id {own}\n"),
@@ -123,7 +123,7 @@ fn conf(host: &Node) -> String {
     }
 }
 
-/// The answer of a `show` command that prints JSON.
+/// Returns the answer of a `show` command that prints JSON.
 #[track_caller]
 fn show(host: &Node, command: &str) -> Value {
     let output = host.start("vtysh", &["-c", command]).finish().expect_success();

@@ -12,7 +12,7 @@ use crate::eventually;
 const TABLE: &str = "faults";
 
 impl Cluster {
-    /// Drops all packets between `these` hosts and `those`. Several partitions can exist at the same time.
+    /// Drops all packets between two groups of hosts. Several partitions can exist at the same time.
     ///
     /// # Panics
     /// If a host does not exist.
@@ -60,7 +60,7 @@ impl Cluster {
         self.router.run("nft -f /run/faults.nft");
     }
 
-    /// The pairs of router ports between which packets are dropped.
+    /// Returns the pairs of router ports between which packets are dropped.
     #[track_caller]
     fn blocked(&self) -> Vec<(String, String)> {
         let output = self.router.try_run(&format!("nft -j list set {} {TABLE} blocked", self.table_family()));
@@ -116,14 +116,14 @@ impl Cluster {
         node.ip_batch(&node.default_routes(&plugged));
     }
 
-    /// Adds a netem queueing discipline to a host's cables, e.g. `loss 1% delay 50ms`. An empty text removes it.
+    /// Adds a netem queueing discipline to a host's cables, e.g. `loss 1% delay 50ms`. An empty string removes it.
     ///
     /// # Panics
     /// If the kernel has no netem.
     #[track_caller]
     pub fn impair(&self, host: usize, netem: &str) {
         for cable in self.cables(host) {
-            // At the host's end, where netem affects the sent packets.
+            // Put netem on the host's end of the cable, where it affects the packets that the host sends.
             let line = match netem {
                 "" => format!("tc qdisc del dev up{cable} root"),
                 _ => format!("tc qdisc replace dev up{cable} root netem limit 10000 {netem}"),
@@ -140,7 +140,7 @@ impl Cluster {
     /// Stops a host: its processes and namespaces are deleted. Sandboxes that the test still has are empty afterwards.
     ///
     /// # Panics
-    /// If it is already stopped.
+    /// If the host is already stopped.
     #[track_caller]
     pub fn stop(&mut self, number: usize) {
         let _ = self.host(number);
@@ -149,7 +149,7 @@ impl Cluster {
             left if left.is_empty() => Ok(()),
             left => {
                 for (pid, _) in &left {
-                    // It is in a namespace of this test, so this test has started it.
+                    // The process is in one of this test's namespaces, so this test has started it.
                     let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
                 }
                 Err(format!("{left:?}"))
@@ -165,7 +165,7 @@ impl Cluster {
     /// Replaces a stopped host by a new one with the same addresses and empty directories.
     ///
     /// # Panics
-    /// If it has not been stopped.
+    /// If the host has not been stopped.
     #[track_caller]
     pub fn replace(&mut self, number: usize) {
         let _ = self.cables(number);

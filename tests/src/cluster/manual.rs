@@ -13,13 +13,13 @@ pub struct ManualVxlan {
 }
 
 impl ManualVxlan {
-    /// A network with this VNI and UDP port 4789 on an underlay of this family.
+    /// Creates a network with this VNI and UDP port 4789 on an underlay of this family.
     #[must_use]
     pub fn new(vni: u32, underlay: Family) -> Self {
         Self { vni, underlay }
     }
 
-    /// The name of its VXLAN device.
+    /// Returns the name of the network's VXLAN device.
     #[must_use]
     pub fn device(&self) -> String {
         format!("hand{}", self.vni)
@@ -70,7 +70,7 @@ impl ManualVxlan {
         sandbox
     }
 
-    /// The MTU in the network: the outer headers take 50 bytes, or 70 with IPv6.
+    /// Returns the MTU in the network: the outer headers take 50 bytes, or 70 with IPv6.
     fn mtu(&self, cluster: &Cluster) -> u32 {
         let outer = match self.underlay {
             Family::V4 => 50,

@@ -3,7 +3,7 @@
 use super::{Cluster, Family, Underlay};
 
 impl Cluster {
-    /// All hosts, cables and addresses.
+    /// Returns a description of all hosts, cables and addresses.
     #[must_use]
     pub fn map(&self) -> String {
         let plan = self.plan();

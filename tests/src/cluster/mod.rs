@@ -52,7 +52,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose hosts have one cable each.
+    /// Returns a cluster whose hosts have one cable each.
     ///
     /// # Panics
     /// If the test does not run as root, or the plugins are missing.
@@ -87,7 +87,7 @@ impl Cluster {
         for (key, value) in [
             ("net/ipv4/ip_forward", "1"),
             ("net/ipv6/conf/all/forwarding", "1"),
-            // Addresses must be usable at once.
+            // Disable duplicate address detection, so that addresses are usable at once.
             ("net/ipv6/conf/default/accept_dad", "0"),
             // With two cables, choose the cable by ports, too: all packets of a VXLAN tunnel have the same addresses.
             ("net/ipv4/fib_multipath_hash_policy", "1"),
@@ -123,10 +123,10 @@ impl Cluster {
         Self { plan, plugins, nodes, outside, router }
     }
 
-    /// The host with this number, from 1. Its name is `h<number>`.
+    /// Returns the host with this number, from 1. Its name is `h<number>`.
     ///
     /// # Panics
-    /// If there is none, or it is stopped.
+    /// If the host does not exist or is stopped.
     #[must_use]
     #[track_caller]
     pub fn host(&self, number: usize) -> &Node {
@@ -135,30 +135,30 @@ impl Cluster {
         place.as_ref().unwrap_or_else(|| panic!("h{number} is stopped"))
     }
 
-    /// All hosts that are not stopped.
+    /// Returns all hosts that are not stopped.
     pub fn hosts(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
     }
 
-    /// The router. All packets between hosts can be captured here.
+    /// Returns the router. All packets between hosts can be captured here.
     #[must_use]
     pub fn router(&self) -> &Host {
         &self.router
     }
 
-    /// The plan.
+    /// Returns the plan from which the cluster was built.
     #[must_use]
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// A machine behind the router. It has routes to the hosts, but not to container networks.
+    /// Returns a machine behind the router. It has routes to the hosts, but not to container networks.
     #[must_use]
     pub fn outside(&self) -> &Sandbox {
         &self.outside
     }
 
-    /// The address of [`Cluster::outside`].
+    /// Returns the address of [`Cluster::outside`].
     #[must_use]
     pub fn outside_address(&self, family: Family) -> IpAddr {
         Plan::outside(family).addr()

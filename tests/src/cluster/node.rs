@@ -24,7 +24,7 @@ impl Node {
         let host = Host::named(&name, plugins.clone(), plan.root.as_ref());
         let node = Self { host, number, plan: plan.clone() };
         for (key, value) in [
-            // Addresses must be usable at once.
+            // Disable duplicate address detection, so that addresses are usable at once.
             ("net/ipv6/conf/default/accept_dad", "0"),
             ("net/ipv4/fib_multipath_hash_policy", "1"),
             ("net/ipv6/fib_multipath_hash_policy", "1"),
@@ -62,7 +62,7 @@ impl Node {
         node
     }
 
-    /// The `ip` commands for the host's links, addresses and routes.
+    /// Returns the `ip` commands for the host's links, addresses and routes.
     fn host_commands(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for cable in 0..self.plan.cables {
@@ -86,7 +86,7 @@ impl Node {
         lines
     }
 
-    /// The `ip` commands for the host's default routes through the cables that are plugged in.
+    /// Returns the `ip` commands for the host's default routes through the cables that are plugged in.
     pub(super) fn default_routes(&self, plugged: &[usize]) -> Vec<String> {
         if plugged.is_empty() {
             return Vec::new();
@@ -96,14 +96,14 @@ impl Node {
                 let gateway = self.plan.gateway(family, self.number, *cable).addr();
                 format!(" nexthop via {gateway} dev {}", self.plan.uplink(*cable))
             });
-            // Packets of the host have the tunnel's address, as with a routing daemon that sets the preferred source.
+            // The host sends from its tunnel address, as it would with a routing daemon that sets the preferred source.
             let source = if self.plan.loopback { format!(" src {}", self.vtep(family)) } else { String::new() };
             format!("route replace {}{source}{}", family.all_addresses(), ways.collect::<String>())
         };
         Family::ALL.map(route).to_vec()
     }
 
-    /// The `ip` commands for the router's end of the cables that are plugged in.
+    /// Returns the `ip` commands for the router's end of the cables that are plugged in.
     pub(super) fn router_commands(&self, plugged: &[usize]) -> Vec<String> {
         let mut lines = Vec::new();
         for cable in plugged {
@@ -131,25 +131,25 @@ impl Node {
         lines
     }
 
-    /// The host's number, from 1.
+    /// Returns the host's number, from 1.
     #[must_use]
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// The local address of its VXLAN tunnels.
+    /// Returns the local address of the host's VXLAN tunnels.
     #[must_use]
     pub fn vtep(&self, family: Family) -> IpAddr {
         self.plan.vtep(family, self.number)
     }
 
-    /// Its address on a cable (from 0).
+    /// Returns the host's address on a cable (from 0).
     #[must_use]
     pub fn address(&self, family: Family, cable: usize) -> IpAddr {
         self.plan.address(family, self.number, cable).addr()
     }
 
-    /// The interface that has the address on a cable (from 0).
+    /// Returns the interface that has the address on a cable (from 0).
     #[must_use]
     pub fn uplink(&self, cable: usize) -> String {
         self.plan.uplink(cable)
@@ -158,7 +158,7 @@ impl Node {
     /// Runs `cnm` on the host, and returns its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn cnm(&self, line: &str) -> String {
         self.try_cnm(line).expect_success()
@@ -172,7 +172,7 @@ impl Node {
         self.try_run(&format!("env CNI_PATH={} {} {line}", plugins.directory(), plugins.program("cnm").display()))
     }
 
-    /// The router's interface at the other end of a cable (from 0).
+    /// Returns the router's interface at the other end of a cable (from 0).
     #[must_use]
     pub fn port(&self, cable: usize) -> String {
         self.plan.port(self.number, cable)
@@ -198,7 +198,7 @@ impl Deref for Node {
     }
 }
 
-/// The `ip` command that adds an address without duplicate address detection.
+/// Returns the `ip` command that adds an address without duplicate address detection.
 pub(super) fn add_address(family: Family, address: IpNet, device: &str) -> String {
     let nodad = if family == Family::V6 { " nodad" } else { "" };
     format!("addr replace {address} dev {device}{nodad}")

@@ -22,7 +22,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// A network with this VNI and the bridge `br-<name>`, on an IPv4 underlay and without a subnet.
+    /// Creates a network with this VNI and the bridge `br-<name>`, on an IPv4 underlay and without a subnet.
     #[must_use]
     pub fn new(name: &str, vni: u32) -> Self {
         let conf = Conf::new("vxlan-overlay", name).with("bridge", format!("br-{name}")).with("vni", vni);
@@ -32,7 +32,7 @@ impl Overlay {
     /// Adds a subnet. Host `n` assigns its addresses from `8n` to `8n+7`.
     ///
     /// # Panics
-    /// If it is not a subnet.
+    /// If `subnet` cannot be parsed.
     #[must_use]
     #[track_caller]
     pub fn subnet(mut self, subnet: &str) -> Self {
@@ -54,32 +54,32 @@ impl Overlay {
         self
     }
 
-    /// With `isDefaultGateway` and `ipMasq`: containers reach other networks with the host's address.
+    /// Sets `isDefaultGateway` and `ipMasq`, so that containers reach other networks with the host's address.
     #[must_use]
     pub fn with_nat(mut self) -> Self {
         self.conf = self.conf.with_nat();
         self
     }
 
-    /// The network's name.
+    /// Returns the network's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.conf.name()
     }
 
-    /// The name of its bridge on each host.
+    /// Returns the name of the network's bridge on each host.
     #[must_use]
     pub fn bridge(&self) -> &str {
         self.conf.bridge_name()
     }
 
-    /// The name of its VXLAN device on each host.
+    /// Returns the name of the network's VXLAN device on each host.
     #[must_use]
     pub fn device(&self) -> String {
         format!("vx{}", self.vni)
     }
 
-    /// The UDP port of the tunnels.
+    /// Returns the UDP port of the tunnels.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
@@ -112,7 +112,7 @@ impl Overlay {
         host.attach(&self.conf(cluster, host), &format!("{}{}", self.name(), host.number()))
     }
 
-    /// The configuration on a host that assigns only `address`, e.g. for a container that was on another host.
+    /// Returns the configuration on a host that assigns only `address`, e.g. for a container that was on another host.
     ///
     /// # Panics
     /// If the address is not in one of the subnets.
@@ -124,7 +124,7 @@ impl Overlay {
         self.conf(cluster, host).without("ipam").range_set(range)
     }
 
-    /// The configuration on a host, with all other hosts as peers.
+    /// Returns the configuration on a host, with all other hosts as peers.
     #[must_use]
     pub fn conf(&self, cluster: &Cluster, host: &Node) -> Conf {
         let others = cluster.plan().numbers().filter(|number| *number != host.number());
@@ -139,7 +139,7 @@ impl Overlay {
     }
 }
 
-/// The address with this number in a subnet.
+/// Returns the address with this number in a subnet.
 fn address(subnet: IpNet, number: u128) -> String {
     match subnet.network() {
         IpAddr::V4(network) => {

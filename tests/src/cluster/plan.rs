@@ -23,7 +23,7 @@ impl Family {
     /// Both families.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The subnet that contains all addresses. `ip -batch` needs it instead of `default`, which is IPv4.
+    /// Returns the prefix `/0` of this family. `ip -batch` needs it, because `default` always means IPv4.
     pub(crate) fn all_addresses(self) -> &'static str {
         match self {
             Self::V4 => "0.0.0.0/0",
@@ -74,10 +74,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan with `hosts` hosts. Each has one cable with MTU 1500.
+    /// Returns a plan with `hosts` hosts. Each has one cable with MTU 1500.
     ///
     /// # Panics
-    /// If there are none or more than [`MOST_HOSTS`].
+    /// If `hosts` is 0 or more than [`MOST_HOSTS`].
     #[must_use]
     #[track_caller]
     pub fn hosts(hosts: usize) -> Self {
@@ -99,7 +99,7 @@ impl Plan {
         self
     }
 
-    /// Puts the hosts' tunnel addresses on `lo` instead of a cable. Not with [`Plan::switched`].
+    /// Puts the hosts' tunnel addresses on `lo` instead of a cable. Cannot be combined with [`Plan::switched`].
     #[must_use]
     pub fn loopback(mut self) -> Self {
         self.loopback = true;
@@ -113,7 +113,7 @@ impl Plan {
         self
     }
 
-    /// Puts the underlay in a VLAN. The kernel needs `CONFIG_VLAN_8021Q`. Not with [`Plan::switched`].
+    /// Puts the underlay in a VLAN. The kernel needs `CONFIG_VLAN_8021Q`. Cannot be combined with [`Plan::switched`].
     #[must_use]
     pub fn vlan(mut self, id: u16) -> Self {
         self.vlan = Some(id);
@@ -127,23 +127,23 @@ impl Plan {
         self
     }
 
-    /// The number of cables of each host.
+    /// Returns the number of cables of each host.
     #[must_use]
     pub fn cables(&self) -> usize {
         self.cables
     }
 
-    /// Numbers of the hosts.
+    /// Returns the numbers of the hosts.
     pub(crate) fn numbers(&self) -> std::ops::RangeInclusive<usize> {
         1..=self.hosts
     }
 
-    /// The host's interface that has the address on a cable.
+    /// Returns the host's interface that has the address on a cable.
     pub(crate) fn uplink(&self, cable: usize) -> String {
         self.tagged(&format!("up{cable}"))
     }
 
-    /// The router's interface for a host's cable.
+    /// Returns the router's interface for a host's cable.
     pub(crate) fn port(&self, host: usize, cable: usize) -> String {
         self.tagged(&plain_port(host, cable))
     }
@@ -152,12 +152,12 @@ impl Plan {
         self.vlan.map_or_else(|| device.to_owned(), |id| format!("{device}.{id}"))
     }
 
-    /// The host's address on a cable, with prefix length.
+    /// Returns the host's address on a cable, with prefix length.
     pub(crate) fn address(&self, family: Family, host: usize, cable: usize) -> IpNet {
         self.on_cable(family, host, cable, false)
     }
 
-    /// The router's address on a cable, with prefix length.
+    /// Returns the router's address on a cable, with prefix length.
     pub(crate) fn gateway(&self, family: Family, host: usize, cable: usize) -> IpNet {
         self.on_cable(family, host, cable, true)
     }
@@ -180,7 +180,7 @@ impl Plan {
         }
     }
 
-    /// The local address of a host's tunnels: on `lo`, or that of its first cable.
+    /// Returns a host's tunnel address: its address on `lo`, or else on its first cable.
     pub(crate) fn vtep(&self, family: Family, host: usize) -> IpAddr {
         match family {
             _ if !self.loopback => self.address(family, host, 0).addr(),
@@ -189,12 +189,12 @@ impl Plan {
         }
     }
 
-    /// The address of the machine behind the router, with prefix length.
+    /// Returns the address of the machine behind the router, with prefix length.
     pub(crate) fn outside(family: Family) -> IpNet {
         Self::beyond(family, 1)
     }
 
-    /// The router's address in the same subnet.
+    /// Returns the router's address in the subnet of the machine `outside`.
     pub(crate) fn outside_gateway(family: Family) -> IpNet {
         Self::beyond(family, 254)
     }
@@ -207,12 +207,12 @@ impl Plan {
     }
 }
 
-/// The name of the bridge that connects the hosts' cables with this number.
+/// Returns the name of the bridge that connects the hosts' cables with this number.
 pub(crate) fn switch(cable: usize) -> String {
     format!("lan{cable}")
 }
 
-/// The router's end of a cable, without VLAN.
+/// Returns the router's end of a cable, without VLAN.
 pub(crate) fn plain_port(host: usize, cable: usize) -> String {
     format!("h{host}-{cable}")
 }

@@ -38,7 +38,7 @@ impl Cluster {
     }
 }
 
-/// The number of sockets that receive notifications about neighbours.
+/// Returns the number of sockets that receive notifications about neighbours.
 #[track_caller]
 fn netlink_sockets(host: &Node) -> usize {
     // The fourth column is the bit mask of groups. RTNLGRP_NEIGH is group 3.
@@ -61,10 +61,10 @@ impl Recorder {
 }
 
 impl Changes {
-    /// The time from `start` to the last change that concerns `mac`, on each of these hosts.
+    /// Returns the time from `start` to the last change that concerns `mac`, on each of these hosts.
     ///
     /// # Panics
-    /// If there was no such change on one of them.
+    /// If there was no such change on one of the hosts.
     #[must_use]
     #[track_caller]
     pub fn delays(&self, mac: &str, start: SystemTime, hosts: &[usize]) -> Vec<Duration> {
@@ -77,7 +77,7 @@ impl Changes {
     }
 }
 
-/// The time of day in a line such as `[2026-12-17T21:36:37.354463] 10.94.1.33 dev ov94 …`.
+/// Returns the time of day in a line such as `[2026-12-17T21:36:37.354463] 10.94.1.33 dev ov94 …`.
 fn time_of_day(line: &str) -> Option<Duration> {
     let mut parts = line.split_once('T')?.1.split_once(']')?.0.split(':');
     let (hours, minutes): (u64, u64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
@@ -85,14 +85,14 @@ fn time_of_day(line: &str) -> Option<Duration> {
     Some(Duration::from_secs(60 * (60 * hours + minutes)) + Duration::from_secs_f64(seconds))
 }
 
-/// The time from `start` to the next time that it is `time` o'clock (UTC).
+/// Returns the duration from `start` until the UTC clock next shows `time`.
 fn since(start: SystemTime, time: Duration) -> Duration {
     let start = start.duration_since(SystemTime::UNIX_EPOCH).expect("a time after 1970").as_nanos() % DAY.as_nanos();
     let nanoseconds = (time.as_nanos() + DAY.as_nanos() - start) % DAY.as_nanos();
     Duration::from_nanos(u64::try_from(nanoseconds).expect("less than a day"))
 }
 
-/// The median, the 99th percentile and the maximum as text.
+/// Returns the median, the 99th percentile and the maximum as text.
 #[must_use]
 pub fn percentiles(mut times: Vec<Duration>) -> String {
     times.sort();

@@ -8,15 +8,15 @@ use serde_json::Value;
 use super::{Cluster, Node, Overlay};
 use crate::eventually;
 
-/// The MAC address of the entries that say to which hosts broadcasts are sent.
+/// The MAC address of the FDB entries that list the hosts to which broadcasts are flooded.
 const BROADCASTS: &str = "00:00:00:00:00:00";
 
 impl Cluster {
-    /// Checks that each of these hosts knows the endpoints on all others of them (within 30 seconds), and nothing else.
-    /// Hosts without a container in the network do not take part in it.
+    /// Checks that within 30 seconds each of `hosts` has entries for exactly the endpoints on the other `hosts`. A host
+    /// without a container in the network is not part of the network.
     ///
     /// # Panics
-    /// With the differences on the first host that does not.
+    /// If a host has missing or extra entries. The message lists them.
     #[track_caller]
     pub fn assert_tables_exact(&self, network: &Overlay, hosts: &[usize]) {
         let members = hosts.iter().map(|number| self.host(*number)).filter(|host| host.has_link(network.bridge()));
@@ -34,7 +34,7 @@ impl Cluster {
     }
 }
 
-/// The endpoints on a host, which includes the host itself.
+/// The endpoints on a host. The host's own address in the network counts as an endpoint.
 struct OwnEndpoints {
     /// The tunnel address.
     host: String,
@@ -43,7 +43,7 @@ struct OwnEndpoints {
 }
 
 impl OwnEndpoints {
-    /// The entries that other hosts should have.
+    /// Returns the entries that other hosts should have.
     fn entries(&self) -> impl Iterator<Item = String> {
         let macs = self.macs.iter().flat_map(|mac| [behind_tunnel(mac), on_host(mac, &self.host)]);
         let neighbours = self.neighbours.iter().map(|(address, mac)| has_mac(address, mac));
@@ -51,12 +51,12 @@ impl OwnEndpoints {
     }
 }
 
-/// The entry of the bridge for a MAC address on another host.
+/// Returns the entry of the bridge for a MAC address on another host.
 fn behind_tunnel(mac: &str) -> String {
     format!("{mac} is behind the VXLAN device")
 }
 
-/// The entry of the VXLAN device for a MAC address on another host.
+/// Returns the entry of the VXLAN device for a MAC address on another host.
 fn on_host(mac: &str, host: &str) -> String {
     format!("{mac} is on {host}")
 }
@@ -79,14 +79,14 @@ impl Node {
                 macs.insert(text(&entry["mac"]));
             }
         }
-        // Not that of the plan: a test may have changed the address of the host.
+        // Read the tunnel address from the device, not from the plan: a test may have changed the host's address.
         let vxlan = &self.link(&network.device()).json["linkinfo"]["info_data"];
         let host = text(vxlan.get("local").unwrap_or(&vxlan["local6"]));
         OwnEndpoints { host, macs, neighbours }
     }
 
-    /// All entries about other hosts in the forwarding tables of the bridge and the VXLAN device, and in the neighbour
-    /// table.
+    /// Returns all entries about other hosts in the forwarding tables of the bridge and the VXLAN device, and in the
+    /// neighbour table.
     #[track_caller]
     fn remote_entries(&self, network: &Overlay, own_macs: &BTreeSet<String>) -> BTreeSet<String> {
         let mut known = BTreeSet::new();
@@ -106,7 +106,7 @@ impl Node {
         known
     }
 
-    /// The neighbour entries of a device in this state, without multicast and link-local addresses.
+    /// Returns the neighbour entries of a device in this state, without multicast and link-local addresses.
     #[track_caller]
     fn neighbours_in_state(&self, device: &str, state: &str) -> Vec<(IpAddr, String)> {
         let entries = self.list(&format!("ip -j neigh show dev {device} nud all"));

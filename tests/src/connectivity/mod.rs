@@ -1,4 +1,4 @@
-//! Containers in all kinds of networks at once, and who reaches whom: all questions are asked at the same time.
+//! A connectivity matrix: containers in every kind of network, and concurrent probes of who reaches whom.
 
 mod networks;
 mod questions;
@@ -24,12 +24,12 @@ const PORT: u16 = 80;
 /// How many plugins run at the same time.
 const THREADS: usize = 8;
 
-/// A container in one of the networks. It answers with its name and the address that it sees.
+/// A container in one of the networks. It answers with its name and the client's source address.
 #[derive(Debug)]
 pub struct Container {
     /// The network.
     chain: Chain,
-    /// The host's port that leads to it, if the network publishes ports.
+    /// The host port that is forwarded to the container, if the network publishes ports.
     port: Option<u16>,
     at: Attachment,
     result: Value,
@@ -38,28 +38,28 @@ pub struct Container {
 }
 
 impl Container {
-    /// Its network and a letter: `web-a`.
+    /// Returns the container's name, which consists of its network and a letter: `web-a`.
     #[must_use]
     pub fn name(&self) -> &str {
         self.sandbox.name()
     }
 
-    /// The name of its network.
+    /// Returns the name of the container's network.
     #[must_use]
     pub fn network(&self) -> &str {
         self.chain.name()
     }
 
-    /// Its IP addresses.
+    /// Returns the container's IP addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<IpAddr> {
         AddResult(self.result.clone()).addresses().iter().map(IpNet::addr).collect()
     }
 
-    /// Calls CHECK of the network's plugins, those of the host.
+    /// Runs CHECK for the container with the host's plugins.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     pub fn check(&self, host: &Host) -> Result<(), Outcome> {
         self.chain.check(host, &self.at, &self.result)
     }
@@ -67,7 +67,7 @@ impl Container {
     /// Calls DEL of the network's plugins, then deletes the sandbox.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     pub fn disconnect(self, host: &Host) -> Result<(), Outcome> {
         let deleted = self.chain.del(host, &self.at, Some(&self.result));
         self.delete();
@@ -77,7 +77,7 @@ impl Container {
     /// Deletes the sandbox, then calls DEL without it, like most runtimes.
     ///
     /// # Errors
-    /// With the outcome of the plugin that failed.
+    /// Returns the outcome of the plugin that failed.
     pub fn disconnect_later(self, host: &Host) -> Result<(), Outcome> {
         let (chain, at, result) = (self.chain.clone(), self.at.without_namespace(), self.result.clone());
         self.delete();
@@ -95,7 +95,7 @@ impl Container {
 /// Connects a new container to each of the networks, up to eight at the same time. `letter` is the end of their names.
 ///
 /// # Errors
-/// One outcome for each network to which this failed.
+/// The second list has the outcome of each ADD that failed.
 pub fn connect(host: &Host, networks: &[Chain], letter: char, plugins: &Plugins) -> (Vec<Container>, Vec<Outcome>) {
     // Concurrent first ADDs of the reference `portmap` fail: each of them creates the same chain.
     let threads = if plugins.directory() == Plugins::reference().directory() { 1 } else { THREADS };
@@ -156,7 +156,7 @@ fn in_threads<I: Send, T: Send>(threads: usize, items: Vec<I>, act: impl Fn(I) -
     all.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Does something with all containers, several at the same time. Returns the outcomes that are errors.
+/// Calls `act` for all containers in parallel, and returns the failed outcomes.
 pub fn for_each(containers: Vec<Container>, act: impl Fn(Container) -> Result<(), Outcome> + Sync) -> Vec<Outcome> {
     in_threads(THREADS, containers, act).into_iter().filter_map(Result::err).collect()
 }

@@ -1,10 +1,10 @@
-//! The networks.
+//! The networks of the connectivity matrix.
 
 use serde_json::{Value, json};
 
 use crate::Chain;
 
-/// A network of each kind: drivers, backends of the firewall, policies, and one or two IP versions.
+/// Returns a network of each kind: drivers, backends of the firewall, policies, and one or two IP versions.
 #[must_use]
 pub fn all_networks() -> Vec<Chain> {
     let portmap = || json!({ "type": "portmap", "capabilities": { "portMappings": true } });
@@ -61,7 +61,7 @@ fn with(mut plugin: Value, key: &str, value: Value) -> Value {
     plugin
 }
 
-/// The number of a network: its subnets and ports follow from it.
+/// Returns the number of a network: its subnets and ports follow from it.
 fn number(name: &str) -> u16 {
     let names = [
         "web", "iptables", "checked", "same", "isolated", "direct", "all", "internal", "nat", "routed", "ptp",
@@ -70,7 +70,7 @@ fn number(name: &str) -> u16 {
     names.iter().position(|one| *one == name).and_then(|at| u16::try_from(at).ok()).expect("a network of this module")
 }
 
-/// The first port that the network publishes. A container with the letter `a` has the tenth port after it.
+/// Returns the base of the network's published ports. The container with the letter `a` publishes this port plus 10.
 ///
 /// # Panics
 /// If there is no such network.
@@ -96,7 +96,7 @@ fn dual_stack(name: &str) -> Value {
     conf
 }
 
-/// A macvlan network: its containers are machines of the network outside.
+/// Returns a macvlan network, whose containers are directly in the network outside of the host.
 fn lan() -> Value {
     let range = json!({
         "subnet": "198.51.100.0/24", "rangeStart": "198.51.100.100", "rangeEnd": "198.51.100.150", "gateway": "198.51.100.2"

@@ -1,4 +1,4 @@
-//! The questions, and the comparison of their answers.
+//! Connectivity probes ("questions"), and the comparison of their results ("answers").
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,10 +7,10 @@ use crate::connectivity::server::ask_patiently;
 use crate::connectivity::{Container, PORT, in_threads};
 use crate::{Host, Namespace, OUTSIDE, Sandbox, UPLINK};
 
-/// How many questions are asked at the same time. Most of the time, they wait for an answer that does not come.
+/// How many probes run at the same time. Most of their time is spent waiting for a timeout.
 const THREADS: usize = 64;
 
-/// Who answers in each network, by network and question.
+/// The result of each connectivity probe, by network and probe.
 ///
 /// The names and addresses of the two containers in a pair are replaced by X and Y, so that different pairs can be
 /// compared.
@@ -27,7 +27,7 @@ struct Question<'a> {
 }
 
 impl Answers {
-    /// Asks all questions about the containers X in `first` and Y in `second` that are in the same network.
+    /// Runs all probes for each pair of containers in the same network, X from `first` and Y from `second`.
     #[must_use]
     pub fn ask(host: &Host, outside: &Sandbox, first: &[Container], second: &[Container]) -> Self {
         let pairs = first.iter().filter_map(|x| Some((x, second.iter().find(|y| y.network() == x.network())?)));
@@ -57,7 +57,7 @@ impl Answers {
         Self(in_threads(THREADS, questions.collect(), answer).into_iter().collect())
     }
 
-    /// One line for each question that has another answer here than in `before`.
+    /// Returns one line for each probe whose result differs from `before`.
     #[must_use]
     pub fn differences(&self, before: &Self) -> Vec<String> {
         let changed = self.0.iter().filter_map(|(key @ (network, question), answer)| {
@@ -67,7 +67,7 @@ impl Answers {
         changed.collect()
     }
 
-    /// Whether X answered at its published port from the machine outside.
+    /// Whether the outside machine has reached the published port of the network's first container.
     #[must_use]
     pub fn is_published(&self, network: &str) -> bool {
         let key = (network.to_owned(), format!("outside to port at {}", UPLINK[0]));
@@ -75,7 +75,7 @@ impl Answers {
     }
 }
 
-/// Questions to the addresses of containers and of the machine outside.
+/// Returns the probes of the containers' addresses and of the outside machine.
 fn about_addresses<'a>(places: &[(&str, &'a Namespace)], x: &'a Container, y: &'a Container) -> Vec<Question<'a>> {
     let question = |text: String, from: &'a Namespace, address: IpAddr, udp| Question {
         network: x.network(),
@@ -100,7 +100,7 @@ fn about_addresses<'a>(places: &[(&str, &'a Namespace)], x: &'a Container, y: &'
     questions
 }
 
-/// Questions to the published port of X.
+/// Returns the probes of the published port of container `x`.
 fn about_port<'a>(places: &[(&str, &'a Namespace)], x: &'a Container, y: &'a Container) -> Vec<Question<'a>> {
     let Some(port) = x.port else { return Vec::new() };
     let mut questions = Vec::new();
@@ -122,8 +122,8 @@ fn about_port<'a>(places: &[(&str, &'a Namespace)], x: &'a Container, y: &'a Con
     questions
 }
 
-/// Replaces the names and addresses of the containers by X and Y, and the addresses of the host by its name: which of
-/// them the kernel takes depends on duplicate address detection.
+/// Replaces the names and addresses of the containers by X and Y, and the addresses of the host by its name, because
+/// the kernel's choice of a source address depends on duplicate address detection.
 fn hide_names(answer: &str, pair: [&Container; 2], of_host: &[String]) -> String {
     let role = |word: &str| {
         let is = |container: &Container| {

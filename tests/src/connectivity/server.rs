@@ -1,4 +1,4 @@
-//! A server for TCP and UDP that answers each message with its name and the address that it sees. Connections stay
+//! A server for TCP and UDP that answers each message with its name and the client's source address. Connections stay
 //! open.
 
 use std::io::{Read, Write};
@@ -16,7 +16,7 @@ use crate::Namespace;
 /// How long an answer may take. The kernel repeats a lost SYN after a second.
 const ANSWER: Duration = Duration::from_millis(1500);
 
-/// The server. It closes its sockets when it is dropped.
+/// A TCP and UDP server that answers with its name and the client's address. Dropping it closes its sockets.
 #[derive(Debug)]
 pub struct NamedServer {
     stop: Arc<AtomicBool>,
@@ -86,7 +86,7 @@ pub fn ask(from: &Namespace, target: SocketAddr, udp: bool) -> String {
     ask_within(ANSWER, from, target, udp)
 }
 
-/// Like [`ask`], but waits twice as long: for many questions at once, which compete for the CPU.
+/// Like [`ask`], but waits twice as long: for many probes at once, which compete for the CPU.
 #[must_use]
 pub fn ask_patiently(from: &Namespace, target: SocketAddr, udp: bool) -> String {
     ask_within(2 * ANSWER, from, target, udp)
@@ -99,7 +99,7 @@ fn ask_within(timeout: Duration, from: &Namespace, target: SocketAddr, udp: bool
         connect(from, target, timeout).and_then(|mut one| exchange(&mut one))
     };
     answer.unwrap_or_else(|error| match error.raw_os_error() {
-        // The time was over.
+        // The request timed out.
         None | Some(nix::libc::EAGAIN) => "no answer".into(),
         Some(_) => error.to_string(),
     })

@@ -1,4 +1,4 @@
-//! A connection to a published port that stays open, and new connections beside it.
+//! Monitors published ports with one long-lived connection and repeated new connections.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -13,21 +13,21 @@ use crate::{Namespace, eventually};
 /// A captured frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// Index of the interface on which it was captured.
+    /// Index of the interface on which the frame was captured.
     pub interface: usize,
     /// The frame, beginning with the Ethernet header.
     pub bytes: Vec<u8>,
 }
 
 impl Frame {
-    /// The source MAC address, as `ip` prints it.
+    /// Returns the source MAC address, as `ip` prints it.
     #[must_use]
     pub fn source_mac(&self) -> String {
         let bytes = self.bytes.get(6..12).unwrap_or_default();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
     }
 
-    /// The address that a gratuitous ARP or an unsolicited neighbour advertisement announces.
+    /// Returns the address that a gratuitous ARP or an unsolicited neighbour advertisement announces.
     #[must_use]
     pub fn announced_address(&self) -> Option<IpAddr> {
         match self.bytes.get(12..14)? {
@@ -79,7 +79,7 @@ impl Capture {
     /// Waits until a frame for which `wanted` is true was captured, and returns it.
     ///
     /// # Panics
-    /// If there is none within 30 seconds.
+    /// If no such frame arrives within 30 seconds.
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, wanted: impl Fn(&Frame) -> bool) -> Frame {
         eventually(&format!("capture {what}"), || {
@@ -88,7 +88,7 @@ impl Capture {
         })
     }
 
-    /// All frames captured so far.
+    /// Returns all frames captured so far.
     pub fn frames(&mut self) -> &[Frame] {
         while self.receive() {}
         &self.seen

@@ -32,10 +32,10 @@ impl Drop for FakeDnsServer {
     }
 }
 
-/// How a query is sent.
+/// The transport protocol of a DNS query.
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
-    /// With this timeout.
+    /// UDP, with the timeout for the response.
     Udp(Duration),
     Tcp,
 }
@@ -49,7 +49,7 @@ impl Namespace {
         self.resolve_within(ANSWER, (server, PORT).into(), name)
     }
 
-    /// [`Namespace::resolve`] at any port, of a server that may be busy for many seconds.
+    /// Like [`Namespace::resolve`], but for any port, and with a timeout for a server that is busy for many seconds.
     ///
     /// # Errors
     /// If the server does not answer.
@@ -66,7 +66,7 @@ impl Namespace {
         Ok(found)
     }
 
-    /// The IPv4 addresses of a name in the order of the answer.
+    /// Returns the IPv4 addresses of a name in the order of the answer.
     ///
     /// # Errors
     /// If the server does not answer.
@@ -75,7 +75,7 @@ impl Namespace {
         Ok(records.iter().filter_map(address).collect())
     }
 
-    /// [`Namespace::resolve_in_order`] by TCP.
+    /// Like [`Namespace::resolve_in_order`], but over TCP.
     ///
     /// # Errors
     /// If the server does not answer.
@@ -84,7 +84,7 @@ impl Namespace {
         Ok(records.iter().filter_map(address).collect())
     }
 
-    /// The names of an address.
+    /// Looks up the PTR records of an address.
     ///
     /// # Errors
     /// If the server does not answer.
@@ -144,11 +144,11 @@ impl Namespace {
         Ok(answer)
     }
 
-    /// Checks that a DNS server answers with exactly these addresses within 30 seconds. None means that the name does
-    /// not exist.
+    /// Checks that a DNS server answers with exactly these addresses within 30 seconds. An empty list means that the
+    /// name does not exist.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the response still differs after 30 seconds.
     #[track_caller]
     pub fn assert_resolves(&self, server: IpAddr, name: &str, expected: &[IpAddr]) {
         let mut expected = expected.to_vec();
@@ -184,7 +184,7 @@ impl Namespace {
     }
 }
 
-/// The answer to a message with one question: `address` if it is for an IPv4 address, otherwise nothing.
+/// Builds the response to a query: `address` for type A, and no record for other types.
 fn answer(request: &[u8], address: Ipv4Addr) -> Option<Vec<u8>> {
     let request = Packet::parse(request).ok()?;
     let question = request.questions.first()?;

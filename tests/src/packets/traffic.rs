@@ -34,7 +34,7 @@ pub struct EchoServer {
 }
 
 impl EchoServer {
-    /// Its port for TCP and UDP.
+    /// Returns the server's port for TCP and UDP.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
@@ -58,10 +58,10 @@ pub struct Pings {
 }
 
 impl Pings {
-    /// Waits until they are answered, and checks that none was lost.
+    /// Waits until the pings are answered, and checks that none was lost.
     ///
     /// # Panics
-    /// With the numbers of those that were lost.
+    /// If a ping was lost. The message lists the sequence numbers.
     #[track_caller]
     pub fn assert_none_lost(self) {
         let text = self.process.finish().text();
@@ -92,7 +92,7 @@ impl Namespace {
     /// Checks that `address` answers a ping within 20 seconds.
     ///
     /// # Panics
-    /// If it does not.
+    /// If no ping is answered.
     #[track_caller]
     pub fn assert_reaches(&self, address: impl ToString) {
         let address = address.to_string();
@@ -106,7 +106,7 @@ impl Namespace {
     /// Checks that `address` does not answer two pings.
     ///
     /// # Panics
-    /// If it does.
+    /// If a ping is answered.
     #[track_caller]
     pub fn assert_cannot_reach(&self, address: impl ToString) {
         let address = address.to_string();
@@ -116,17 +116,17 @@ impl Namespace {
     /// Starts an [`EchoServer`] on a free port.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the sockets cannot be opened.
     #[must_use]
     #[track_caller]
     pub fn echo(&self) -> EchoServer {
         self.echo_on(0)
     }
 
-    /// Starts an [`EchoServer`] on this port. 0 is a free one.
+    /// Starts an [`EchoServer`] on this port. Port 0 selects a free port.
     ///
     /// # Panics
-    /// If that fails, e.g. because the port is in use.
+    /// If the sockets cannot be opened, e.g. because the port is in use.
     #[must_use]
     #[track_caller]
     pub fn echo_on(&self, port: u16) -> EchoServer {
@@ -153,7 +153,7 @@ impl Namespace {
     /// default router.
     ///
     /// # Panics
-    /// If it cannot be sent.
+    /// If the packet cannot be sent.
     #[track_caller]
     pub fn send_router_advertisement(&self, device: &str, prefix: Ipv6Addr) {
         let index = u32::try_from(self.link(device).index).expect("an index fits");
@@ -199,7 +199,7 @@ impl Namespace {
     /// Sends `length` bytes by TCP to `address`, which belongs to `there`, and checks that they arrive unchanged.
     ///
     /// # Panics
-    /// If they do not.
+    /// If the transfer fails or the data differs.
     #[track_caller]
     pub fn assert_transfers_to(&self, there: &Namespace, address: IpAddr, length: usize) {
         let listener = there.enter(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).expect("listen on TCP"));
@@ -226,7 +226,7 @@ impl Namespace {
         assert!(received == sent, "{} of {length} bytes, or others, arrive at {}", received.len(), there.label());
     }
 
-    /// The source address that an [`EchoServer`] sees, which must be the same for TCP and UDP.
+    /// Returns the source address that an [`EchoServer`] sees, which must be the same for TCP and UDP.
     ///
     /// # Panics
     /// If there is no answer or the two differ.

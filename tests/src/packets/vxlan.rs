@@ -29,11 +29,11 @@ pub struct VxlanPacket {
 /// The checksum of a UDP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checksum {
-    /// Zero: not used.
+    /// The checksum is zero, which means that the sender has not computed it.
     Absent,
-    /// Correct.
+    /// The checksum is correct.
     Valid,
-    /// Not correct: the receiver drops the packet.
+    /// The checksum is wrong, so the receiver drops the packet.
     Invalid,
 }
 
@@ -57,7 +57,7 @@ impl Frame {
         Some(VxlanPacket { source, target, source_port: word(0)?, length: header + packet.len(), checksum, vni, inner })
     }
 
-    /// Whether it is a fragment of an IPv4 or IPv6 packet.
+    /// Whether the frame is a fragment of an IPv4 or IPv6 packet.
     #[must_use]
     pub fn is_fragment(&self) -> bool {
         match self.bytes.get(12..14) {
@@ -80,8 +80,8 @@ impl Frame {
         }
     }
 
-    /// The addresses and the UDP packet (with its header), if the frame is an unfragmented UDP packet without IP
-    /// options.
+    /// Returns the addresses and the UDP packet (with its header), if the frame is an unfragmented UDP packet without
+    /// IP options.
     fn udp(&self) -> Option<(IpAddr, IpAddr, &[u8])> {
         let (source, target) = self.addresses()?;
         let (protocol, start) = if source.is_ipv4() { (self.bytes.get(23)?, 34) } else { (self.bytes.get(20)?, 54) };
@@ -93,7 +93,7 @@ impl Frame {
     }
 }
 
-/// The ones' complement sum over the pseudo header and the UDP packet. 0xffff if the checksum is correct.
+/// Returns the ones' complement sum over the pseudo header and the UDP packet. 0xffff if the checksum is correct.
 fn sum(source: IpAddr, target: IpAddr, packet: &[u8]) -> u16 {
     let mut bytes = Vec::new();
     for address in [source, target] {

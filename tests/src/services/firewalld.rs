@@ -16,10 +16,10 @@ pub struct Firewalld {
 }
 
 impl Firewalld {
-    /// Starts it, and waits until it has created its rules.
+    /// Starts firewalld, and waits until it has created its rules.
     ///
     /// # Panics
-    /// If it is not installed.
+    /// If firewalld is not installed.
     #[must_use]
     #[track_caller]
     pub fn start(host: &Host) -> Self {
@@ -39,7 +39,7 @@ impl Firewalld {
         Self { daemon: firewalld, _bus: bus }
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to firewalld.
     pub fn signal(&self, signal: Signal) {
         self.daemon.signal(signal);
     }
@@ -47,7 +47,7 @@ impl Firewalld {
     /// Waits until firewalld has created its rules.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the wait times out.
     #[track_caller]
     pub fn wait(host: &Host) {
         eventually("firewalld runs", || {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::Namespace;
 use crate::process::CONDITION_TIMEOUT;
 
-/// The socket for one start of a daemon.
+/// A stand-in for systemd's `NOTIFY_SOCKET`, for one start of a daemon.
 #[derive(Debug)]
 pub struct ServiceManager {
     name: String,
@@ -18,7 +18,7 @@ impl ServiceManager {
     /// Opens the socket on a host.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the socket cannot be bound.
     #[must_use]
     #[track_caller]
     pub fn new(host: &Namespace) -> Self {
@@ -30,7 +30,7 @@ impl ServiceManager {
         Self { name, socket }
     }
 
-    /// The variable for the daemon's environment, as `NAME=VALUE`.
+    /// Returns the variable for the daemon's environment, as `NAME=VALUE`.
     #[must_use]
     pub fn variable(&self) -> String {
         format!("NOTIFY_SOCKET=@{}", self.name)
@@ -39,15 +39,15 @@ impl ServiceManager {
     /// Waits until the daemon signals that it is ready.
     ///
     /// # Errors
-    /// If it does not within 30 seconds.
+    /// If the daemon is not ready within 30 seconds.
     pub fn wait_until_ready(&self) -> Result<(), String> {
         self.wait_for("READY=1")
     }
 
-    /// Waits for the next message.
+    /// Waits for the daemon's next notification, which must be `message`.
     ///
     /// # Errors
-    /// If it is another one, or none comes within 30 seconds.
+    /// If another notification arrives, or none within 30 seconds.
     pub fn wait_for(&self, message: &str) -> Result<(), String> {
         let mut buffer = [0; 64];
         let length = self.socket.recv(&mut buffer).map_err(|error| format!("no notification: {error}"))?;

@@ -5,17 +5,17 @@ use crate::{Host, Running, eventually};
 
 const LOG: &str = "/run/repair.log";
 
-/// The watcher of a host. It is killed when this value is dropped.
+/// A running `cnm repair --watch`. It is killed when this value is dropped.
 #[derive(Debug)]
 pub struct Watcher<'a> {
     host: &'a Host,
-    /// Its process.
+    /// The watcher's process.
     pub process: Running,
-    /// Must be after `process`.
+    /// Must be declared after `process`, so that the watcher is killed before the wait for its plugins.
     _plugins: BatchPlugins<'a>,
 }
 
-/// Waits in its drop for the plugins that a killed watcher has left. They end when they find their input closed.
+/// A guard that, when dropped, waits for the plugin processes of a killed watcher. They exit when their input closes.
 #[derive(Debug)]
 struct BatchPlugins<'a>(&'a Host);
 
@@ -32,7 +32,7 @@ impl Drop for BatchPlugins<'_> {
 }
 
 impl<'a> Watcher<'a> {
-    /// Starts it, and waits until it has checked all containers once. `networks` is `NETCONFPATH`.
+    /// Starts the watcher, and waits until it has checked all containers once. `networks` is `NETCONFPATH`.
     #[must_use]
     pub fn start(host: &'a Host, networks: &str) -> Self {
         Self::with_path(host, networks, host.plugins().directory())
@@ -49,7 +49,7 @@ impl<'a> Watcher<'a> {
         watcher
     }
 
-    /// The lines of its log.
+    /// Returns the lines of the watcher's log.
     #[must_use]
     pub fn log(&self) -> Vec<String> {
         self.host.read_file(LOG).unwrap_or_default().lines().map(str::to_owned).collect()

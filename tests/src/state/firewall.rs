@@ -9,8 +9,7 @@ use crate::{Host, Namespace};
 /// All firewall rules of a namespace, without handles, counters, and elements that packets have added to sets.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Ruleset {
-    /// `<family> <table> <kind> <name>` and its content. For a chain this is the list of its rules, for a set its
-    /// sorted elements.
+    /// The nftables objects by `<family> <table> <kind> <name>`: a chain's rules, or a set's sorted elements.
     pub objects: BTreeMap<String, Value>,
     /// The lines that `iptables-save` and `ip6tables-save` print, without comments and counters. iptables' nf_tables
     /// variant is also in `objects`.
@@ -18,14 +17,14 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    /// All lines that contain `needle`, e.g. an address or an interface name.
+    /// Returns all lines that contain `needle`, e.g. an address or an interface name.
     #[must_use]
     pub fn mentions(&self, needle: &str) -> Vec<String> {
         let objects = self.objects.iter().map(|(key, value)| format!("{key}: {value}"));
         objects.chain(self.iptables.iter().cloned()).filter(|line| line.contains(needle)).collect()
     }
 
-    /// The elements of all sets and maps.
+    /// Returns the elements of all sets and maps.
     #[must_use]
     pub fn elements(&self) -> Vec<String> {
         let list = self.objects.iter().filter(|(key, _)| key.contains(" map ") || key.contains(" set "));
@@ -36,7 +35,8 @@ impl Ruleset {
         .collect()
     }
 
-    /// Chains without a hook, but not those that stay after the last container.
+    /// Returns the chains without a hook, except for the permanent chains that stay after the last container is
+    /// removed.
     #[must_use]
     pub fn regular_chains(&self) -> Vec<String> {
         let always_exists = |key: &str| {
@@ -84,7 +84,7 @@ impl Ruleset {
     }
 }
 
-/// The sets to which rules add elements.
+/// Returns the sets to which rules add elements.
 fn learning(nftables: &Value) -> Vec<String> {
     let rules = nftables["nftables"].as_array().into_iter().flatten().filter_map(|entry| entry.get("rule"));
     rules
@@ -100,14 +100,14 @@ fn learning(nftables: &Value) -> Vec<String> {
 }
 
 impl Namespace {
-    /// The firewall's rules.
+    /// Returns the firewall's rules.
     #[must_use]
     #[track_caller]
     pub fn ruleset(&self) -> Ruleset {
         let nftables = self.json("nft -j list ruleset");
         let mut iptables = Vec::new();
         for (family, tool) in [("ip", "iptables-save"), ("ip6", "ip6tables-save")] {
-            // Without a table of either variant, it would print nothing.
+            // `iptables-save` is only needed if an nf_tables or legacy table exists; otherwise it prints nothing.
             let mut entries = nftables["nftables"].as_array().into_iter().flatten();
             let legacy = || self.read_file(&format!("/proc/thread-self/net/{family}_tables_names")).unwrap_or_default();
             if !entries.any(|entry| entry["table"]["family"] == family) && legacy().is_empty() {

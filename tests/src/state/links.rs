@@ -21,7 +21,7 @@ pub struct Link {
     pub up: bool,
     /// The operational state: `UP`, `DOWN`, `LOWERLAYERDOWN` or `UNKNOWN`.
     pub state: String,
-    /// Name of its master, e.g. the bridge.
+    /// Name of the link's master, e.g. the bridge.
     pub master: Option<String>,
     /// The flag `PROMISC`.
     pub promiscuous: bool,
@@ -34,7 +34,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// A flag of a bridge port, e.g. `hairpin`, `isolated` or `learning`. `None` if it is not a port.
+    /// Returns a flag of a bridge port, e.g. `hairpin`, `isolated` or `learning`. `None` if the link is not a port.
     #[must_use]
     pub fn port_flag(&self, name: &str) -> Option<bool> {
         self.json["linkinfo"]["info_slave_data"][name].as_bool()
@@ -61,7 +61,7 @@ impl Link {
 }
 
 impl Namespace {
-    /// All links.
+    /// Returns all links.
     #[must_use]
     #[track_caller]
     pub fn links(&self) -> Vec<Link> {
@@ -71,17 +71,17 @@ impl Namespace {
         }
     }
 
-    /// The link with this name, if it exists.
+    /// Returns the link with this name, if it exists.
     #[must_use]
     #[track_caller]
     pub fn find_link(&self, name: &str) -> Option<Link> {
         self.links().into_iter().find(|link| link.name == name)
     }
 
-    /// The link with this name.
+    /// Returns the link with this name.
     ///
     /// # Panics
-    /// If it does not exist.
+    /// If the link does not exist.
     #[must_use]
     #[track_caller]
     pub fn link(&self, name: &str) -> Link {
@@ -108,7 +108,7 @@ impl Namespace {
         self.find_link(name).is_some()
     }
 
-    /// Names of the ports of a bridge, sorted.
+    /// Returns the names of the ports of a bridge, sorted.
     #[must_use]
     #[track_caller]
     pub fn ports(&self, bridge: &str) -> Vec<String> {
@@ -118,7 +118,7 @@ impl Namespace {
         names
     }
 
-    /// The VLANs of a bridge port, e.g. `7` or `7 pvid untagged`. Empty if the kernel has no VLAN filtering.
+    /// Returns the VLANs of a bridge port, e.g. `7` or `7 pvid untagged`. Empty if the kernel has no VLAN filtering.
     #[must_use]
     #[track_caller]
     pub fn vlans(&self, port: &str) -> Vec<String> {

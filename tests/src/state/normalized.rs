@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{Host, Outcome, Sandbox};
 
-/// Results and state as single values, e.g. `added: result.ips[0].address` and `10.1.2.2/24`.
+/// Results and host state, flattened to pairs of key and value, e.g. `added: result.ips[0].address` and `10.1.2.2/24`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct NormalizedState(BTreeMap<String, String>);
 
@@ -20,8 +20,8 @@ impl NormalizedState {
         });
     }
 
-    /// Adds the state of a host and its sandboxes. Objects of nftables are omitted, because our rules are not those of
-    /// the reference plugins.
+    /// Adds the state of a host and its sandboxes. Objects of nftables are omitted, because cnm's rules differ from the
+    /// reference plugins' rules.
     pub fn add_state(&mut self, title: &str, host: &Host, names: &RandomNames) {
         for (key, value) in host.snapshot().entries() {
             if key.contains(" firewall ") {
@@ -58,7 +58,7 @@ impl NormalizedState {
         self.0.insert(format!("{title}: {} order of default routes", sandbox.name()), order.join(", "));
     }
 
-    /// The keys whose values differ, with both values.
+    /// Returns the keys whose values differ, with both values.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<(String, String)> {
         let absent = String::from("(absent)");
@@ -71,7 +71,7 @@ impl NormalizedState {
     }
 }
 
-/// Random interface names and MAC addresses, with the texts that replace them.
+/// Random interface names and MAC addresses, with the placeholders that replace them.
 #[derive(Debug, Clone, Default)]
 pub struct RandomNames(Vec<(String, String)>);
 
@@ -92,7 +92,7 @@ impl RandomNames {
             if name != link.name {
                 self.0.push((link.name.clone(), name.clone()));
             }
-            // A bridge has the MAC address of one of its ports, so all links of the host get the same text.
+            // A bridge has the MAC address of one of its ports, so all links of the host get the same placeholder.
             self.learn_mac(&link.mac, "the host");
         }
         for sandbox in sandboxes {

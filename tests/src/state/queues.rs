@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{Namespace, eventually};
 
 impl Namespace {
-    /// The queueing disciplines of a link, without the kernel's default.
+    /// Returns the queueing disciplines of a link, without the kernel's default.
     #[must_use]
     #[track_caller]
     pub fn qdiscs(&self, link: &str) -> Vec<Value> {
@@ -15,7 +15,7 @@ impl Namespace {
         list.as_array().into_iter().flatten().filter(|found| found["handle"] != "0:").cloned().collect()
     }
 
-    /// The filters of a queueing discipline (`parent`) of a link.
+    /// Returns the filters of a queueing discipline (`parent`) of a link.
     #[must_use]
     #[track_caller]
     pub fn filters(&self, link: &str, parent: &str) -> Vec<Value> {
@@ -23,7 +23,8 @@ impl Namespace {
         list.as_array().into_iter().flatten().filter(|found| found["options"]["match"].is_object()).cloned().collect()
     }
 
-    /// The queueing disciplines of all links, without the kernel's defaults: link and kind, and what `tc` prints.
+    /// Returns the queueing disciplines of all links, without the kernel's defaults: link and kind, and what `tc`
+    /// prints.
     #[track_caller]
     pub(crate) fn all_qdiscs(&self) -> Vec<(String, String)> {
         let list = self.json("tc -j qdisc show");
@@ -32,8 +33,8 @@ impl Namespace {
         placed.map(|found| (format!("{} {}", text(&found["dev"]), text(&found["kind"])), found.to_string())).collect()
     }
 
-    /// The TCP throughput from this namespace to `server` at `address`, or back with `reverse`, in bits per second.
-    /// iperf3 measures it.
+    /// Returns the TCP throughput from this namespace to `server` at `address`, or back with `reverse`, in bits per
+    /// second. iperf3 measures it.
     ///
     /// # Panics
     /// If iperf3 is missing or cannot measure.
@@ -52,7 +53,7 @@ impl Namespace {
             // iperf3 prints its errors in the report.
             report["end"]["sum_received"]["bits_per_second"].as_f64().ok_or(text)
         });
-        // It is still running if no client has connected.
+        // The iperf3 server is still running if no client has connected.
         drop(listener);
         measured
     }

@@ -8,9 +8,9 @@ use crate::Namespace;
 /// An address of a link.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Address {
-    /// With prefix length.
+    /// The address with its prefix length.
     pub address: IpNet,
-    /// `global`, `link`, `host`.
+    /// The scope: `global`, `link` or `host`.
     pub scope: String,
     /// Directed broadcast address, empty for none.
     pub broadcast: String,
@@ -21,11 +21,11 @@ pub struct Address {
 /// A route.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Route {
-    /// `default` or a subnet.
+    /// The destination: `default` or a subnet.
     pub to: String,
     /// The gateway. Empty if the destination is on the link.
     pub via: String,
-    /// Interface.
+    /// The outgoing interface.
     pub device: String,
     /// The table: `main`, `local` or a number.
     pub table: String,
@@ -34,7 +34,7 @@ pub struct Route {
 }
 
 impl Namespace {
-    /// The addresses of a link with the scope `global`, of both families.
+    /// Returns the addresses of a link with the scope `global`, of both families.
     #[must_use]
     #[track_caller]
     pub fn addresses(&self, device: &str) -> Vec<Address> {
@@ -50,21 +50,21 @@ impl Namespace {
         all.filter(|address| address.scope == "global").collect()
     }
 
-    /// The global addresses of a link as text, e.g. `10.1.2.2/24`.
+    /// Returns the global addresses of a link as text, e.g. `10.1.2.2/24`.
     #[must_use]
     #[track_caller]
     pub fn address_texts(&self, device: &str) -> Vec<String> {
         self.addresses(device).into_iter().map(|address| address.address.to_string()).collect()
     }
 
-    /// The routes of the main table, IPv4 first.
+    /// Returns the routes of the main table, IPv4 first.
     #[must_use]
     #[track_caller]
     pub fn routes(&self) -> Vec<Route> {
         self.routes_of("main")
     }
 
-    /// The routes of a table (or of `all`), IPv4 first.
+    /// Returns the routes of a table (or of `all`), IPv4 first.
     #[must_use]
     #[track_caller]
     pub fn routes_of(&self, table: &str) -> Vec<Route> {
@@ -95,7 +95,7 @@ impl Namespace {
         self.routes().iter().any(|route| route.to == to && (via.is_empty() || route.via == via))
     }
 
-    /// The MAC address in the neighbour table for `address`.
+    /// Returns the MAC address in the neighbour table for `address`.
     #[must_use]
     #[track_caller]
     pub fn neighbour(&self, address: &str) -> Option<String> {

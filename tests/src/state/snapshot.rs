@@ -20,11 +20,11 @@ const NOT_STATE: &[&str] = &[
     "/run/cnm-dns.lock",
     "/run/cnm-networks.lock",
     "/run/.cnm-tests-",
-    // The agent rewrites it on a timer.
+    // The agent rewrites this file on a timer.
     "/var/lib/cni/overlay-agent/hosts.",
 ];
 
-/// Keys that change by themselves, or that are different after a link was created again.
+/// Keys in the JSON output of `ip` that change by themselves, or that are different after a link was created again.
 const VOLATILE: &[&str] =
     &["ifindex", "link_index", "link_netnsid", "bridge_id", "root_id", "fdb_n_learned", "stats64", "stats"];
 
@@ -36,7 +36,7 @@ const OF_CARRIER: &[&str] = &["operstate", "tentative", "linkdown", "NO-CARRIER"
 pub struct Snapshot(BTreeMap<String, String>);
 
 impl Snapshot {
-    /// The state of these namespaces. The first is the host's, whose files are included.
+    /// Takes a snapshot of these namespaces. The first namespace must be the host, whose files are included.
     #[track_caller]
     pub(crate) fn take(namespaces: &[&Namespace]) -> Self {
         let mut state = BTreeMap::new();
@@ -69,7 +69,7 @@ impl Snapshot {
         self
     }
 
-    /// All entries.
+    /// Returns all entries.
     #[must_use]
     pub fn entries(&self) -> &BTreeMap<String, String> {
         &self.0
@@ -78,7 +78,7 @@ impl Snapshot {
     /// Compares two snapshots.
     ///
     /// # Errors
-    /// With all entries that were added, removed or changed.
+    /// Returns all entries that were added, removed or changed.
     pub fn compare(&self, after: &Self) -> Result<(), String> {
         let mut lines = Vec::new();
         for (key, old) in &self.0 {
@@ -95,15 +95,15 @@ impl Snapshot {
     }
 }
 
-/// The changed part of two texts.
+/// Returns the part in which two strings differ.
 fn difference(old: &str, new: &str) -> String {
     let same = old.chars().zip(new.chars()).take_while(|(one, other)| one == other).count().saturating_sub(30);
     let rest = |text: &str| text.chars().skip(same).take(300).collect::<String>();
     format!("…{} → …{}", rest(old), rest(new))
 }
 
-/// The lists that these commands of `ip` print for one family. They share a process, because some tests take hundreds
-/// of snapshots.
+/// Returns the lists that these commands of `ip` print for one family. They share a process, because some tests take
+/// hundreds of snapshots.
 #[track_caller]
 fn lists<const N: usize>(namespace: &Namespace, family: &str, commands: [&str; N]) -> [Vec<Value>; N] {
     let text = namespace.ip_batch_with(&["-j", "-d", family], &commands);
@@ -141,7 +141,7 @@ fn look(namespace: &Namespace, state: &mut BTreeMap<String, String>) {
         for route in routes.iter().filter(|route| !derived(route)) {
             *state.entry(format!("{place} route {}", steady(route))).or_default() += "I";
         }
-        // Only `-d` prints who has created a rule, which the reference plugins do not say.
+        // Drop the rule's `protocol` (its creator), which `ip -d` prints: the reference plugins do not set it.
         rules.iter_mut().filter_map(Value::as_object_mut).for_each(|rule| drop(rule.remove("protocol")));
         state.insert(format!("{place} rules {family}"), Value::Array(rules).to_string());
     }
@@ -189,7 +189,8 @@ fn walk(path: &Path, found: &mut BTreeMap<String, String>) {
         }
         return;
     }
-    // host-local's last address stays after DEL, like the reference plugin's. Its index is a cache.
+    // Ignore the content of host-local's `last_reserved_ip`, which stays after DEL as with the reference plugin, and of
+    // its index, which is a cache.
     let content = if name.contains("/last_reserved_ip.") || name.ends_with(".idx") {
         "(wherever it stands)".to_owned()
     } else if !data.is_file() {

@@ -7,11 +7,11 @@ use std::io::Read;
 use crate::Namespace;
 
 impl Namespace {
-    /// The value of a sysctl. The key is written with slashes (`net/ipv4/ip_forward`), because interface names may
-    /// contain dots.
+    /// Returns the value of a sysctl. The key is written with slashes (`net/ipv4/ip_forward`), because interface names
+    /// may contain dots.
     ///
     /// # Panics
-    /// If it does not exist.
+    /// If the sysctl does not exist.
     #[must_use]
     #[track_caller]
     pub fn sysctl(&self, key: &str) -> String {
@@ -23,7 +23,7 @@ impl Namespace {
     /// Sets a sysctl.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the sysctl cannot be written.
     #[track_caller]
     pub fn set_sysctl(&self, key: &str, value: &str) {
         let path = format!("/proc/sys/{key}");
@@ -34,7 +34,7 @@ impl Namespace {
     /// Disables IPv6 on all present and future links.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the sysctl cannot be written.
     #[track_caller]
     pub fn disable_ipv6(&self) {
         for links in ["default", "all"] {
@@ -45,7 +45,7 @@ impl Namespace {
     /// Checks that IPv6 is enabled on these links.
     ///
     /// # Panics
-    /// If it is disabled on one of them.
+    /// If IPv6 is disabled on one of the links.
     #[track_caller]
     pub fn assert_ipv6_enabled(&self, links: &[&str]) {
         for link in links {
@@ -54,7 +54,7 @@ impl Namespace {
         }
     }
 
-    /// The value of each interface's sysctls of both families, and of `ip_forward`.
+    /// Returns the value of each interface's sysctls of both families, and of `ip_forward`.
     pub(crate) fn network_sysctls(&self) -> BTreeMap<String, String> {
         self.enter(|| {
             let mut found = BTreeMap::new();

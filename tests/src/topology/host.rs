@@ -24,7 +24,7 @@ pub const UPLINK: [&str; 2] = ["198.51.100.1", "2001:db8:51::1"];
 /// A new host: a network namespace with `lo` only, forwarding disabled, and a mount namespace in which `/run`,
 /// `/etc/cni`, `/var/lib/cni` and the directories of container runtimes are empty.
 ///
-/// It has all methods of [`Namespace`]. If a process is left in it at the end, the test fails.
+/// A host has all methods of [`Namespace`]. If a process is left in it at the end, the test fails.
 #[derive(Debug)]
 pub struct Host {
     namespace: Namespace,
@@ -33,7 +33,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host on which calls execute the plugins under test.
+    /// Creates a host that uses the plugins under test.
     ///
     /// # Panics
     /// If the test does not run as root, or the plugins are missing.
@@ -43,7 +43,7 @@ impl Host {
         Self::with_plugins(Plugins::under_test())
     }
 
-    /// A host on which calls execute these plugins.
+    /// Creates a host that uses `plugins`.
     ///
     /// # Panics
     /// If the test does not run as root.
@@ -53,7 +53,7 @@ impl Host {
         Self::named("host", plugins, None)
     }
 
-    /// A host with another root file system than the machine: another distribution with its own programs.
+    /// Creates a host with the root file system of another distribution, and so with its binaries.
     ///
     /// # Panics
     /// If the test does not run as root, or the plugins are missing.
@@ -63,19 +63,19 @@ impl Host {
         Self::named("host", Plugins::under_test(), Some(root))
     }
 
-    /// One of several hosts. `name` is its name in messages.
+    /// Creates one of several hosts. Failure messages call it `name`.
     #[track_caller]
     pub(crate) fn named(name: &str, plugins: Plugins, root: Option<&Root>) -> Self {
         let namespace = Namespace::host(name, root);
         let host = Self { namespace, plugins, sandboxes: Mutex::default() };
-        // A new namespace inherits `ip_forward` from the machine's.
+        // A new namespace inherits `ip_forward` from the machine's initial namespace.
         host.set_sysctl("net/ipv4/ip_forward", "0");
         host.set_sysctl("net/ipv6/conf/all/forwarding", "0");
         host.run("ip link set lo up");
         host
     }
 
-    /// A new host with the container `one` on a network, and the result of its ADD.
+    /// Returns a new host with the container `one` on a network, and the result of its ADD.
     ///
     /// # Panics
     /// If ADD fails.
@@ -87,7 +87,7 @@ impl Host {
         (host, one, attached)
     }
 
-    /// The plugins that calls execute.
+    /// Returns the plugins that this host uses.
     #[must_use]
     pub fn plugins(&self) -> &Plugins {
         &self.plugins
@@ -120,23 +120,23 @@ impl Host {
     /// Fails the test if a program is not installed.
     ///
     /// # Panics
-    /// With the command that installs it.
+    /// If the program is missing. The message has the command that installs it.
     #[track_caller]
     pub fn require_program(&self, program: &str) {
         let found = self.enter(|| SEARCH_PATH.split(':').any(|directory| Path::new(directory).join(program).is_file()));
         assert!(found, "{program} is missing; {}", install_hint(program));
     }
 
-    /// Deletes a sandbox, and waits until the kernel has deleted the namespace. Processes that have just ended refer to
-    /// it for a moment, and until then its containers are connected.
+    /// Deletes a sandbox, and waits until the kernel has deleted the namespace. Processes that have just ended keep the
+    /// namespace and its links alive for a moment.
     ///
     /// # Panics
-    /// If it still exists after 30 seconds.
+    /// If the namespace still exists after 30 seconds.
     #[track_caller]
     pub fn delete(&self, sandbox: Sandbox) {
         let names = self.json("ip -j netns list");
         let named = names.as_array().into_iter().flatten().find(|one| one["name"] == sandbox.name());
-        // Without an id, no link of the host has its other end there.
+        // If the sandbox has no netns id, no link of the host has its peer in the sandbox.
         let id = named.and_then(|one| one["id"].as_u64());
         sandbox.delete();
         let Some(id) = id else { return };
@@ -242,7 +242,7 @@ impl Host {
     /// Runs a command for the `eth0` of all `sandboxes`, up to 16 at the same time.
     ///
     /// # Panics
-    /// If one of them fails.
+    /// If one of the calls fails.
     #[track_caller]
     pub fn run_in_parallel(&self, command: &str, conf: &Conf, sandboxes: &[Sandbox]) -> Vec<Outcome> {
         let run = |sandbox: &Sandbox| {
@@ -261,7 +261,7 @@ impl Host {
     /// Checks that ADD fails with this code and a message that contains all `words`, and changes nothing.
     ///
     /// # Panics
-    /// If it succeeds, fails differently or leaves something.
+    /// If ADD succeeds, fails differently or leaves state behind.
     #[track_caller]
     pub fn assert_add_fails(&self, conf: &Conf, code: u64, words: &[&str]) {
         let sandbox = self.sandbox("refused");
@@ -274,7 +274,7 @@ impl Host {
     /// Checks that CHECK succeeds before and fails after a shell command, with a message that contains all `words`.
     ///
     /// # Panics
-    /// If it does not.
+    /// If CHECK has another outcome.
     #[track_caller]
     pub fn assert_check_fails_after(&self, command: &str, conf: &Conf, sandbox: &Sandbox, words: &[&str]) {
         self.check(conf, sandbox).succeeds_silently();
@@ -285,7 +285,7 @@ impl Host {
         outcome.fails().assert_contains(words);
     }
 
-    /// The addresses that host-local has reserved on a network.
+    /// Returns the addresses that host-local has reserved on a network.
     #[must_use]
     pub fn reserved_addresses(&self, network: &str) -> Vec<String> {
         let mut names = self.list_directory(&format!("/var/lib/cni/networks/{network}"));
@@ -297,7 +297,7 @@ impl Host {
     /// directories) exists before a test takes a snapshot.
     ///
     /// # Panics
-    /// If one of them fails.
+    /// If ADD or DEL fails.
     #[track_caller]
     pub fn prepare_network(&self, conf: &Conf) {
         let first = self.sandbox("temporary");
@@ -306,7 +306,7 @@ impl Host {
         first.delete();
     }
 
-    /// The state of the host and its sandboxes, as far as plugins could change it.
+    /// Takes a snapshot of all state that plugins could change on the host and in its sandboxes.
     #[must_use]
     #[track_caller]
     pub fn snapshot(&self) -> Snapshot {
@@ -315,11 +315,11 @@ impl Host {
         Snapshot::take(&all)
     }
 
-    /// Checks that the state is (within 30 seconds) the same as `before`. The kernel completes some changes after the
-    /// plugin has ended.
+    /// Checks that the state equals `before` within 30 seconds. The kernel completes some changes after the plugin has
+    /// ended.
     ///
     /// # Panics
-    /// With the differences.
+    /// If the state still differs. The message lists the differences.
     #[track_caller]
     pub fn assert_unchanged(&self, before: &Snapshot) {
         eventually("the state is not what it was", || before.compare(&self.snapshot()));
@@ -330,13 +330,13 @@ impl Host {
         list.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Kills the processes of this host whose command line has this text. `pkill` would also end those of other tests.
+    /// Kills this host's processes whose command line contains `text`. `pkill` would also kill other tests' processes.
     #[track_caller]
     pub fn kill_processes(&self, text: &str) {
         for (id, _) in self.processes().into_iter().filter(|(_, line)| line.contains(text)) {
-            // It may have ended by itself.
+            // Ignore the error: the process may have exited already.
             let _ = kill(Pid::from_raw(id), Signal::SIGKILL);
-            // Its sockets are open until its last thread has ended.
+            // The process keeps its sockets open until its last thread has ended.
             eventually(&format!("process {id} has ended"), || {
                 let threads = fs::read_dir(format!("/proc/{id}/task")).into_iter().flatten().count();
                 let state = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
@@ -385,9 +385,9 @@ impl Deref for Host {
 }
 
 impl Drop for Host {
-    /// Fails the test if a process is left: it would keep the namespaces alive. A DNS server may be left, because it
-    /// runs until the last container is disconnected, and the process with the DHCP leases, because it notices a little
-    /// later that it has none.
+    /// Fails the test if a process is left, because it would keep the namespaces alive. Two daemons are allowed: the
+    /// DNS server, which runs until the last container is disconnected, and the DHCP daemon, which exits shortly after
+    /// its last lease is gone.
     fn drop(&mut self) {
         let is_daemon = |command: &str| ["cnm-resolver", "dhcp daemon"].iter().any(|name| command.contains(name));
         let mut left = self.processes();
@@ -400,7 +400,7 @@ impl Drop for Host {
         }
 
         for (pid, _) in &left {
-            // It is in a namespace of this test, so this test has started it.
+            // The process is in one of this test's namespaces, so this test has started it.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
         left.retain(|(_, command)| !is_daemon(command));

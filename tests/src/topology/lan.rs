@@ -18,7 +18,7 @@ pub struct Lan {
     cables: Cell<usize>,
 }
 
-/// The addresses in both subnets whose last part is `last`.
+/// Returns the addresses in both subnets whose last part is `last`.
 fn addresses(last: u8) -> [String; 2] {
     [format!("10.1.2.{last}/24"), format!("fd00:1:2::{last}/64")]
 }

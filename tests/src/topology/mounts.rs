@@ -63,7 +63,8 @@ pub(crate) fn mount_new(kind: &str, directory: &Path) -> Result<(), String> {
         .map_err(|error| format!("mount {kind} on {}: {error}", directory.display()))
 }
 
-/// Creates the directories `names` in `parent` by an overlay, so that the machine's `parent` does not change.
+/// Creates the directories `names` in `parent` through an overlayfs mount, so that the machine's `parent` does not
+/// change.
 fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
     let upper = format!("/run/.cnm-tests{}", parent.display().to_string().replace('/', "-"));
     let work = format!("{upper}-work");

@@ -77,7 +77,7 @@ impl Namespace {
     /// Opens the network namespace that another program has mounted at `path`.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there is no namespace at `path`.
     #[track_caller]
     pub(crate) fn open_sandbox(&self, name: &str, path: &str) -> Self {
         let net = self.enter(|| File::open(path)).unwrap_or_else(|error| panic!("open {path}: {error}"));
@@ -90,7 +90,7 @@ impl Namespace {
         Self { label: label.into(), mount, net, id: (data.dev(), data.ino()) }
     }
 
-    /// Its name in messages: `host` or the sandbox's name.
+    /// Returns the namespace's name in messages: `host` or the sandbox's name.
     #[must_use]
     pub fn label(&self) -> &str {
         &self.label
@@ -102,13 +102,13 @@ impl Namespace {
         self.id
     }
 
-    /// A path to the network namespace for other processes. Valid as long as this value lives.
+    /// Returns a path to the network namespace for other processes. Valid as long as this value lives.
     #[must_use]
     pub fn net_path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.net.as_raw_fd())
     }
 
-    /// A path to the mount namespace for other processes. Valid as long as this value lives.
+    /// Returns a path to the mount namespace for other processes. Valid as long as this value lives.
     #[must_use]
     pub fn mount_path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.mount.as_raw_fd())
@@ -162,7 +162,7 @@ impl Namespace {
     /// Starts a program in the background. Its output is collected.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the program cannot be started.
     #[track_caller]
     pub fn start(&self, program: &str, arguments: &[&str]) -> Running {
         self.spawn(program, None, |command| {
@@ -173,7 +173,7 @@ impl Namespace {
     /// Runs a program in this namespace with the terminal, environment and working directory of this process.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the program cannot be started.
     #[expect(clippy::disallowed_methods, reason = "an interactive shell, not a plugin")]
     pub fn run_in_foreground(&self, program: &str, arguments: &[&str]) -> ExitStatus {
         let here = std::env::current_dir().expect("a working directory");
@@ -204,7 +204,7 @@ impl Namespace {
     /// Runs a command line, which must succeed, and returns its standard output. The line is split at white space.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn run(&self, line: &str) -> String {
         self.try_run(line).expect_success()
@@ -213,7 +213,7 @@ impl Namespace {
     /// Runs many `ip` commands in one process, for speed.
     ///
     /// # Panics
-    /// If one of them fails.
+    /// If one of the commands fails.
     #[track_caller]
     pub fn ip_batch<S: Borrow<str>>(&self, lines: &[S]) {
         self.ip_batch_with(&[], lines);
@@ -234,7 +234,7 @@ impl Namespace {
     /// Runs a command line that prints JSON.
     ///
     /// # Panics
-    /// If it fails or prints something else.
+    /// If the command fails or prints no valid JSON.
     #[track_caller]
     pub fn json(&self, line: &str) -> Value {
         let text = self.run(line);
@@ -248,7 +248,7 @@ impl Namespace {
     /// Reads a file as this namespace sees it. `None` if it does not exist.
     ///
     /// # Panics
-    /// If it exists but cannot be read.
+    /// If the file exists but cannot be read.
     #[must_use]
     #[track_caller]
     pub fn read_file(&self, path: &str) -> Option<String> {
@@ -262,7 +262,7 @@ impl Namespace {
     /// Writes a file as this namespace sees it, and creates its directory.
     ///
     /// # Panics
-    /// If it cannot be written.
+    /// If the file cannot be written.
     #[track_caller]
     pub fn write_file(&self, path: &str, content: impl AsRef<[u8]> + Send) {
         let directory = path.rsplit_once('/').map_or("/", |(directory, _)| directory);
@@ -270,7 +270,7 @@ impl Namespace {
             .unwrap_or_else(|error| panic!("write {path}: {error}"));
     }
 
-    /// The names in a directory, sorted. Empty if the directory does not exist.
+    /// Returns the names in a directory, sorted. Empty if the directory does not exist.
     #[must_use]
     pub fn list_directory(&self, path: &str) -> Vec<String> {
         let mut names: Vec<String> = self.enter(|| {
@@ -282,8 +282,8 @@ impl Namespace {
     }
 }
 
-/// The path of a program in the calling thread's mount namespace. For a mere name, the standard library would copy
-/// this process with `fork`, which takes longer than most programs run.
+/// Returns the path of a program in the calling thread's mount namespace. For a mere name, the standard library would
+/// copy this process with `fork`, which takes longer than most programs run.
 fn locate(program: &str) -> PathBuf {
     let mut candidates = SEARCH_PATH.split(':').map(|directory| Path::new(directory).join(program));
     candidates.find(|path| !program.contains('/') && path.is_file()).unwrap_or_else(|| program.into())

@@ -14,59 +14,60 @@ use crate::topology::mounts::{DIRECTORIES, mount_new};
 /// mounts what must not be shared.
 const SHARED: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// A directory that becomes the root file system of hosts. They cannot change it: what they write is deleted with them.
+/// A directory that becomes the root file system of test hosts. It stays unchanged: a host's writes are discarded with
+/// the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
     directory: PathBuf,
 }
 
 impl Root {
-    /// The root file system of Debian 12.
+    /// Returns the root file system of Debian 12.
     ///
     /// # Panics
-    /// If it was not created.
+    /// If `scripts/debian-root` has not created the root file system.
     #[must_use]
     #[track_caller]
     pub fn debian_12() -> Self {
         Self::debian("12")
     }
 
-    /// The root file system of Debian 13 with podman 5.
+    /// Returns the root file system of Debian 13 with podman 5.
     ///
     /// # Panics
-    /// If it was not created.
+    /// If `scripts/debian-root` has not created the root file system.
     #[must_use]
     #[track_caller]
     pub fn debian_13() -> Self {
         Self::debian("13")
     }
 
-    /// The root file system of Debian sid with containerd 2 and Apptainer.
+    /// Returns the root file system of Debian sid with containerd 2 and Apptainer.
     ///
     /// # Panics
-    /// If it was not created.
+    /// If `scripts/debian-root` has not created the root file system.
     #[must_use]
     #[track_caller]
     pub fn debian_sid() -> Self {
         Self::debian("sid")
     }
 
-    /// The root file system of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with podman 5
-    /// or newer. By default, it is Debian 13.
+    /// Returns the root file system of the Debian release that the variable `CNM_PODMAN_DEBIAN` names, for tests with
+    /// podman 5 or newer. By default, it is Debian 13.
     ///
     /// # Panics
-    /// If it was not created.
+    /// If `scripts/debian-root` has not created the root file system.
     #[must_use]
     #[track_caller]
     pub fn with_podman() -> Self {
         Self::debian(&env::var("CNM_PODMAN_DEBIAN").unwrap_or_else(|_| "13".to_owned()))
     }
 
-    /// The root file system of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with Docker.
-    /// By default, it is Debian 13.
+    /// Returns the root file system of the Debian release that the variable `CNM_DOCKER_DEBIAN` names, for tests with
+    /// Docker. By default, it is Debian 13.
     ///
     /// # Panics
-    /// If it was not created.
+    /// If `scripts/debian-root` has not created the root file system.
     #[must_use]
     #[track_caller]
     pub fn with_docker() -> Self {
@@ -84,7 +85,7 @@ impl Root {
         Self { directory }
     }
 
-    /// Makes it the root file system of the calling thread's new mount namespace.
+    /// Makes this directory the root file system of the calling thread's new mount namespace.
     ///
     /// # Errors
     /// If a mount fails.

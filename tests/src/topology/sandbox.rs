@@ -20,27 +20,28 @@ impl Sandbox {
         Self { namespace, path }
     }
 
-    /// A sandbox that a container runtime has created.
+    /// Returns a sandbox that a container runtime has created.
     pub(crate) fn at(namespace: Arc<Namespace>, path: &str) -> Self {
         Self { namespace, path: path.into() }
     }
 
-    /// The path for `CNI_NETNS`.
+    /// Returns the path for `CNI_NETNS`.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The sandbox's name, which is also the default container id of calls.
+    /// Returns the sandbox's name, which is also the default container id of calls.
     #[must_use]
     pub fn name(&self) -> &str {
         self.namespace.label()
     }
 
-    /// Unmounts it. An empty file remains at its path, as after a reboot. The namespace exists as long as this value.
+    /// Unmounts the sandbox. An empty file remains at its path, as after a reboot. This value keeps the namespace
+    /// alive.
     ///
     /// # Panics
-    /// If it is not mounted.
+    /// If the sandbox is not mounted.
     #[track_caller]
     pub fn unmount(&self) {
         let done = self.namespace.enter(|| umount2(self.path.as_str(), MntFlags::MNT_DETACH));
@@ -50,7 +51,7 @@ impl Sandbox {
     /// Deletes the sandbox: its path and the namespace.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the path cannot be removed.
     #[track_caller]
     pub fn delete(self) {
         self.unmount();
