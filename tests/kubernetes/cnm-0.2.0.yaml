@@ -83,7 +83,7 @@ spec:
         - {name: POD_SUBNETS, value: 10.244.0.0/16}
         # Whether WireGuard encrypts the packets between the nodes.
         - {name: ENCRYPTED, value: "false"}
-        # The MTU of the pods. Empty: that of the node, minus the headers of the tunnel.
+        # The MTU of the pods. Empty: the node's MTU, minus the headers of the tunnel.
         - {name: MTU, value: ""}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         readinessProbe:

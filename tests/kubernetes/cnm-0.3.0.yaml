@@ -97,7 +97,7 @@ spec:
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
         - {name: MODE, value: ""}
-        # The MTU of the pods. Empty: that of the node, minus the headers of the tunnel.
+        # The MTU of the pods. Empty: the node's MTU, minus the headers of the tunnel.
         - {name: MTU, value: ""}
         # The subnets that see the addresses of pods, with commas between them.
         - {name: NO_MASQUERADE, value: ""}

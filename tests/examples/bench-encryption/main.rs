@@ -48,7 +48,7 @@ fn measure_rate(client: &Sandbox, server: &Sandbox, target: IpAddr) -> f64 {
     report["end"]["sum_received"]["bits_per_second"].as_f64().expect("a rate")
 }
 
-/// The average of 50 pings in milliseconds, as `ping` prints it.
+/// Returns the average of 50 pings in milliseconds, as `ping` prints it.
 fn average_round_trip(client: &Sandbox, target: IpAddr) -> String {
     let text = client.run(&format!("ping -n -q -c 50 -i 0.1 {target}"));
     let times = text.split(" = ").nth(1).unwrap_or_default();

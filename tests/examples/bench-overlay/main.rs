@@ -1,6 +1,6 @@
 //! Measures `overlay-agent` on 25 hosts in network namespaces, and prints Docker's figures beside.
 //!
-//! A time ends when the kernel of a host has the entries, not when the agent has received them.
+//! A measurement ends when the kernel of a host has the entries, not when the agent has received them.
 
 #![expect(clippy::print_stdout, reason = "the report")]
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cnm_tests::cluster::{Agents, Cluster, MOST_HOSTS, Node, Overlay, Plan, Recorder};
 use cnm_tests::{AddResult, Conf, Sandbox};
 
-/// The network on all hosts.
+/// The VNI of the network on all hosts.
 const VNI: u32 = 94;
 /// After this time all changes have arrived, so that looking at the tables does not slow them down.
 const SETTLE: Duration = Duration::from_secs(4);
@@ -54,7 +54,7 @@ fn milliseconds(time: Duration) -> String {
     format!("{} ms", time.as_millis())
 }
 
-/// The sample that this percentage of all samples does not exceed.
+/// Returns the sample that this percentage of all samples does not exceed.
 fn percentile(times: &mut [Duration], percent: usize) -> Duration {
     times.sort();
     times[(times.len() * percent).div_ceil(100).max(1) - 1]
@@ -75,7 +75,7 @@ impl Bench {
         bench
     }
 
-    /// The hosts that take part in the network from the beginning.
+    /// Returns the hosts that take part in the network from the beginning.
     fn members(&self) -> Vec<usize> {
         (1..MOST_HOSTS).collect()
     }
@@ -96,7 +96,7 @@ impl Bench {
         recorder.finish().delays(mac, start, hosts)
     }
 
-    /// Memory and traffic if nothing changes.
+    /// Measures the agents' memory and traffic while nothing changes.
     fn idle(&self) {
         let sent = |host: &Node| -> u64 {
             let text = host.run(&format!("cat /sys/class/net/{}/statistics/tx_bytes", host.uplink(0)));
@@ -113,7 +113,7 @@ impl Bench {
         row("memory of the agent", "", &format!("{} MB", most.div_ceil(1_000_000)));
     }
 
-    /// One new container, again and again on other hosts.
+    /// Measures how fast hosts learn of one new container, repeatedly and on changing hosts.
     fn new_endpoints(&self) {
         let mut times = Vec::new();
         for number in self.members().into_iter().step_by(3) {
@@ -130,8 +130,8 @@ impl Bench {
         row("new container known to 23 other hosts, p99", "", &milliseconds(slow));
     }
 
-    /// Many containers on one host at once. They share one interface, because creating 200 takes longer than telling
-    /// about them.
+    /// Measures a burst of new containers on one host. They share one interface, because creating 200 interfaces takes
+    /// longer than advertising them.
     fn burst(&self) {
         let recorder = self.cluster.record_changes();
         let start = SystemTime::now();
@@ -141,7 +141,7 @@ impl Bench {
         row("200 containers at once, known to all hosts", "6 s and more", &milliseconds(last));
     }
 
-    /// A host without containers gets its first one, when the others have 1,000.
+    /// Measures how fast a host joins a network that has 1,000 containers on other hosts.
     fn join(&self) {
         for number in [5, 6, 7, 8] {
             self.add_endpoints(number, 200);
@@ -156,8 +156,7 @@ impl Bench {
         row("host joins a network with 1,000 containers", "up to 30 s", &milliseconds(times[0]));
     }
 
-    /// CPU time of the agents for one new container, with the kernel and the names. There are more than 1,000
-    /// already.
+    /// Measures the agents' CPU time for one new container among more than 1,000, including kernel and DNS updates.
     fn cost(&self) {
         // The agents compare everything every ten seconds. That must happen equally often with and without new
         // containers.
@@ -198,7 +197,7 @@ impl Bench {
         }
     }
 
-    /// The cluster is divided in two halves, and a container is created in one of them.
+    /// Measures the recovery from a partition, during which a container is created in one half of the cluster.
     fn partition(&self) {
         let (one, mut other): (Vec<usize>, Vec<usize>) = (1..=MOST_HOSTS).partition(|number| number % 2 == 0);
         self.cluster.partition(&one, &other);
@@ -217,7 +216,7 @@ impl Bench {
         row("partition healed, all tables equal", "up to 30 s", &milliseconds(last));
     }
 
-    /// A host loses its power.
+    /// Measures how fast the cluster reacts when a host loses power.
     fn dead_host(&self) {
         let recorder = self.cluster.record_changes();
         let start = SystemTime::now();

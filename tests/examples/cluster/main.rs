@@ -49,7 +49,7 @@ fn supervise(words: &[String]) -> Result<u8, String> {
     let mut command = Command::new(program);
     command.arg(INSIDE).args(words);
     let status = command.status().map_err(|error| format!("start this program again: {error}"))?;
-    // There is no exit status if it was killed, e.g. by the kernel because of missing memory.
+    // There is no exit status if the child was killed, e.g. by the kernel because of missing memory.
     status.code().and_then(|code| u8::try_from(code).ok()).ok_or_else(|| format!("the cluster ended: {status}"))
 }
 

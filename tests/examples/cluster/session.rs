@@ -68,11 +68,11 @@ pub(crate) fn hold(plan: Plan) -> Result<u8, String> {
         // In an interactive shell the status of the last command is not an error of the session.
         return Ok(0);
     }
-    // Like a shell, return 128 and more if it was killed by a signal.
+    // Like a shell, return 128 and more if the child was killed by a signal.
     Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(128))
 }
 
-/// Names and texts of the shell scripts.
+/// Returns the names and texts of the shell scripts.
 fn commands(cluster: &Cluster) -> Vec<(String, String)> {
     let plugins = Plugins::under_test();
     let script = |place: &Namespace| {

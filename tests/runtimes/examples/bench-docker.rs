@@ -1,6 +1,6 @@
-//! Measures Docker's own overlay, which needs Swarm, and ours with the same three Docker Engines, in turn.
+//! Measures Docker's own overlay, which needs Swarm, and cnm's overlay with the same three Docker Engines, in turn.
 //!
-//! Containers on all hosts try to reach a server in the next container. A time ends with the first connection.
+//! Containers on all hosts try to reach a server in a new container. A measurement ends with the first connection.
 
 #![expect(clippy::print_stdout, reason = "the report")]
 
@@ -26,18 +26,18 @@ const NETWORKS: [Network; 2] =
 /// The times of one network.
 #[derive(Default)]
 struct Times {
-    /// From the command to the first answer to the same host.
+    /// The time from the start command until the container first answers a client on its own host.
     own_host: Vec<Duration>,
-    /// From there to the first answer to another host.
+    /// The additional time until the container first answers a client on another host.
     other_hosts: Vec<Duration>,
-    /// From the failure of a host until another one has forgotten its containers.
+    /// The time from a host's failure until another host has forgotten its containers.
     dead_host: Vec<Duration>,
 }
 
 fn main() {
     let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_docker()));
     let _configured = Agents::configure(&cluster);
-    // They end with the PID namespaces of `hosts`, so they must be dropped later.
+    // The agents end with the PID namespaces of `hosts`, so `agents` must be dropped after `hosts`.
     let mut agents: Vec<Running> = Vec::new();
     let hosts: Vec<Docker<&Host>> = cluster.hosts().map(|host| Docker::start(&**host)).collect();
     let first = cluster.host(1).vtep(Family::V4);
@@ -56,7 +56,7 @@ fn main() {
             start_container(&hosts[0], &watchers, network, number, times);
         }
     }
-    // Only once, and Swarm first: it needs up to a minute to connect the host again.
+    // Measure only once, and Swarm first: Swarm needs up to a minute to reconnect the host.
     for (network, times) in NETWORKS.iter().zip(&mut times) {
         times.dead_host.push(cut_off(&cluster, &hosts[0], network));
     }
@@ -79,7 +79,7 @@ fn prepare(docker: &Docker<&Host>, number: u8, agents: &mut Vec<Running>) -> San
     let watcher = docker.run_container(&format!("watcher{number}"), "--network swarm");
     docker.command(&format!("network connect shop watcher{number}"));
     for link in watcher.links() {
-        // Otherwise the pause of one second between ARP requests decides.
+        // Otherwise the default pause of one second between ARP requests would dominate the measurement.
         watcher.set_sysctl(&format!("net/ipv4/neigh/{}/retrans_time_ms", link.name), "20");
     }
     watcher
@@ -118,7 +118,7 @@ fn start_container(docker: &Docker<&Host>, watchers: &[Sandbox], network: &Netwo
 fn cut_off(cluster: &Cluster, docker: &Docker<&Host>, network: &Network) -> Duration {
     let tunnel = cluster.host(3).vtep(Family::V4).to_string();
     let id = docker.command(&format!("network inspect --format {{{{.Id}}}} {}", network.name));
-    // Docker's overlay is in a network namespace of its own, ours in that of the host.
+    // Docker's overlay has its own network namespace; cnm's overlay is in the host's namespace.
     let own_namespace = format!("/run/docker/netns/1-{}", &id[..10]);
     let script =
         format!("if test -e {own_namespace}; then nsenter --net={own_namespace} bridge fdb; else bridge fdb; fi");

@@ -1,7 +1,7 @@
 //! Measures the network's share of `podman run --rm -p` with podman's own bridge and with the driver `cnm-bridge`.
 //!
-//! The share is the difference to a container without a network. Each has a host of its own, and they take turns.
-//! It is small beside the variation of podman's own time, so the report has the range in which its ratio probably is.
+//! The share is the extra time compared with a container without a network. Each candidate has its own host, and they
+//! take turns. The share is small compared with podman's own variation, so the report has a confidence interval.
 
 #![expect(clippy::print_stdout, reason = "the report")]
 
@@ -60,7 +60,7 @@ fn report(what: &str, candidates: &[Candidate; 3]) {
     println!("  {what:<42} {own:>13.0} ms {ours:>8.0} ms {:>7.2} {low:>6.2} to {high:.2}", ours / own);
 }
 
-/// The shares of podman's bridge and of `cnm-bridge`.
+/// Returns the shares of podman's bridge and of `cnm-bridge`.
 fn median_shares(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
     [1, 2].map(|index| {
         let mut shares = rounds.map(|times| times[index] - times[0]);
@@ -69,7 +69,7 @@ fn median_shares(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
     })
 }
 
-/// The 95 % confidence interval of the ratio, by drawing rounds with replacement (bootstrap).
+/// Returns the 95 % confidence interval of the ratio, by drawing rounds with replacement (bootstrap).
 fn ratio_interval(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
     let random = RandomState::new();
     let ratio = |sample: usize| {
@@ -81,7 +81,7 @@ fn ratio_interval(rounds: &[[f64; 3]; ROUNDS]) -> [f64; 2] {
     [ratios[RESAMPLES / 40], ratios[RESAMPLES - 1 - RESAMPLES / 40]]
 }
 
-/// The milliseconds of one container.
+/// Runs one container, and returns the time in milliseconds.
 fn run(Candidate { podman, options }: &Candidate) -> f64 {
     let (group, port) = (podman.control_group(), if options.ends_with("none") { "" } else { "-p 8080:80" });
     let start = Instant::now();

@@ -54,7 +54,7 @@ fn ingress_is_limited_on_the_veth_and_egress_on_an_ifb_device() {
 #[test]
 fn limits_of_the_configuration_precede_those_of_the_runtime() {
     let limits_of_runtime = json!({ "ingressRate": 8_000_000, "ingressBurst": 800_000 });
-    // containerd (go-cni) writes these keys, and this burst if there is none.
+    // containerd (go-cni) capitalises the keys, and sends this burst if none is configured.
     let capitalised =
         json!({ "IngressRate": 8_000_000, "IngressBurst": 4_294_967_295u64, "EgressRate": 0, "EgressBurst": 0 });
     let runtime = |conf: Conf, limits| conf.with("runtimeConfig", json!({ "bandwidth": limits }));

@@ -1,6 +1,7 @@
 //! Tests of the plugin `bandwidth`. As in a runtime, it is called after the plugin `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod check;
 mod detach;
@@ -11,17 +12,17 @@ mod traffic;
 use cnm_tests::{Conf, Host};
 use serde_json::Value;
 
-/// A network with IPv4 and IPv6.
+/// Returns a network with IPv4 and IPv6.
 fn network() -> Conf {
     Conf::bridge("web").subnet("10.1.2.0/24").subnet("fd00:1:2::/64").with("isGateway", true)
 }
 
-/// A configuration of the plugin without limits.
+/// Returns a configuration of the plugin without limits.
 fn bandwidth() -> Conf {
     Conf::new("bandwidth", "web")
 }
 
-/// A configuration with limits in bits per second and bursts of 50 ms. 0 means no limit.
+/// Returns a configuration with limits in bits per second and bursts of 50 ms. 0 means no limit.
 fn limits(ingress: u64, egress: u64) -> Conf {
     let limit = |conf: Conf, name: &str, rate: u64| match rate {
         0 => conf,
@@ -30,13 +31,13 @@ fn limits(ingress: u64, egress: u64) -> Conf {
     limit(limit(bandwidth(), "ingress", ingress), "egress", egress)
 }
 
-/// The ifb device through which the container `one` of the network `web` sends.
+/// Returns the ifb device through which the container `one` of the network `web` sends.
 fn ifb() -> &'static str {
     // Derived from the first 12 digits of SHA-512("webone"), as in the reference plugin.
     "bwpc89aa33eba63"
 }
 
-/// The queueing discipline of this kind on a link.
+/// Returns the queueing discipline of this kind on a link.
 #[track_caller]
 fn qdisc(host: &Host, link: &str, kind: &str) -> Value {
     let list = host.qdiscs(link);

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{limits, network};
 
-/// A measurement is repeated so often, because a busy machine can be slower than the limit.
+/// How often a measurement is tried: a busy machine can be slower than the limit.
 const TRIES: usize = 4;
 
 /// Checks that the throughput is never more than 10 % above the limit, and once at most 10 % below it. `into`: towards
@@ -62,7 +62,8 @@ fn a_limit_of_one_direction_does_not_affect_the_other() {
 mod own {
     use super::*;
 
-    /// containerd and CRI-O send this burst if there is none. With it, the reference plugin does not limit for minutes.
+    /// containerd and CRI-O send the maximum burst if none is configured. The reference plugin then does not limit the
+    /// rate for minutes.
     #[test]
     fn with_the_greatest_burst_the_rate_is_still_limited() {
         let (host, one, attached) = Host::with_container(&network());
@@ -75,7 +76,7 @@ mod own {
         assert_limited(&host, &one, address, true, 20e6);
     }
 
-    /// A sandbox and a machine outside the host, with routes between them.
+    /// Creates a sandbox and a machine outside the host, with routes between them.
     fn sandbox_and_outside() -> (Host, Sandbox, AddResult, Sandbox) {
         let (host, one, attached) = Host::with_container(&network());
         let outside = host.outside();

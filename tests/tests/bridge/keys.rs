@@ -33,7 +33,7 @@ fn links_and_addresses_match_the_result() {
     let port = host.link(&result.host_link());
     assert_eq!((port.master.as_deref(), port.kind.as_str()), (Some("br-web"), "veth"));
     assert!(port.up && port.state == "UP", "{}", port.json);
-    // The kernel updates their states a moment after that of the port.
+    // The kernel updates the state of the bridge and of `eth0` a moment after the port's state.
     host.wait_until_up("br-web");
     one.wait_until_up("eth0");
 }

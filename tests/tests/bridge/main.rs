@@ -1,6 +1,7 @@
 //! Tests of the plugin `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod check;
 mod detach;
@@ -19,17 +20,17 @@ use cnm_tests::Conf;
 const V4: &str = "10.1.2.0/24";
 const V6: &str = "fd00:1:2::/64";
 
-/// A network with IPv4, without a gateway.
+/// Returns a network with IPv4, without a gateway.
 fn ipv4_network() -> Conf {
     Conf::bridge("web").subnet(V4)
 }
 
-/// A network with IPv4 and IPv6, without a gateway.
+/// Returns a network with IPv4 and IPv6, without a gateway.
 fn dual_stack_network() -> Conf {
     ipv4_network().subnet(V6)
 }
 
-/// A network with IPv4 and IPv6 whose containers reach other networks by NAT.
+/// Returns a network with IPv4 and IPv6 whose containers reach other networks by NAT.
 fn nat_network() -> Conf {
     dual_stack_network().with_nat()
 }

@@ -10,7 +10,7 @@ pub(crate) fn first_network() -> Conf {
     crate::dual_stack_network().with("isDefaultGateway", true)
 }
 
-/// A network of the plugin `kind` without routes. Its gateways are 10.7.0.1 and `fd00:7::1`.
+/// Returns a network of the plugin `kind` without routes. Its gateways are 10.7.0.1 and `fd00:7::1`.
 pub(crate) fn second_network(kind: &str) -> Conf {
     Conf::new(kind, "second").subnet("10.7.0.0/24").subnet("fd00:7::/64")
 }
@@ -20,8 +20,8 @@ pub(crate) fn routes_with_gateways() -> Value {
     json!([{ "dst": "0.0.0.0/0", "gw": "10.7.0.1" }, { "dst": "::/0", "gw": "fd00:7::1" }])
 }
 
-/// The interfaces by which a sandbox sends IPv4 and IPv6 packets to other networks. IPv6 routes with the same metric
-/// share the traffic.
+/// Returns the interfaces by which a sandbox sends IPv4 and IPv6 packets to other networks. IPv6 routes with the same
+/// metric share the traffic.
 pub(crate) fn exits(sandbox: &Sandbox) -> [String; 2] {
     ["198.51.100.1", "2001:db8::1"].map(|destination| {
         let route = sandbox.run(&format!("ip route get fibmatch {destination}"));

@@ -6,8 +6,8 @@ use crate::{dual_stack_network, ipv4_network, nat_network};
 
 /// Disables br_netfilter's iptables calls for bridged frames.
 ///
-/// With them, the first packet of a connection passes the NAT hooks while it is bridged to the VLAN's gateway. Then the
-/// kernel does not masquerade the connection when it is routed. It is the same with the reference plugins.
+/// With these calls, the first packet of a connection passes the NAT hooks while it is bridged to the VLAN's gateway.
+/// Then the kernel does not masquerade the connection when it is routed. It is the same with the reference plugins.
 pub(crate) fn disable_bridge_nf_call_iptables(host: &Host) {
     for family in ["iptables", "ip6tables"] {
         let key = format!("net/bridge/bridge-nf-call-{family}");
@@ -17,7 +17,7 @@ pub(crate) fn disable_bridge_nf_call_iptables(host: &Host) {
     }
 }
 
-/// A network without addresses on the bridge `br-web`, in one VLAN.
+/// Returns a network without addresses on the bridge `br-web`, in one VLAN.
 pub(crate) fn vlan_network(vlan: u16) -> Conf {
     Conf::bridge("web").with("vlan", vlan)
 }
@@ -158,7 +158,7 @@ fn macspoofchk_works_in_a_vlan() {
     one.assert_cannot_reach(second.ip());
 }
 
-/// In the rules for packets that leave the host, they come from the VRF and not from the bridge.
+/// For the rules that match packets leaving the host, the input interface is the VRF, not the bridge.
 #[test]
 fn a_bridge_in_a_vrf_is_masqueraded() {
     require_features(&[Feature::Vrf]);

@@ -10,7 +10,7 @@ use cnm_tests::eventually;
 
 use crate::{net_link, open_net, processes_in};
 
-/// All namespaces that this process has open.
+/// Returns all namespaces that this process has open.
 fn open_namespaces() -> Vec<String> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir("/proc/self/fd").expect("a /proc").flatten() {
@@ -22,12 +22,13 @@ fn open_namespaces() -> Vec<String> {
     all
 }
 
-/// Opens the network namespaces of all hosts, so that other tests cannot get the same.
+/// Opens the network namespaces of all hosts, so that other tests cannot get namespaces with the same inode numbers.
 fn hold(cluster: &Cluster) -> Vec<File> {
     cluster.hosts().map(|host| File::open(host.net_path()).expect("a namespace")).collect()
 }
 
-/// Runs an ignored test in a process of its own. With `cargo test`, this one has the namespaces of other tests open.
+/// Runs an ignored test in a process of its own. With `cargo test`, the current process has the namespaces of other
+/// tests open.
 #[track_caller]
 fn run_alone(test: &str) {
     #[expect(clippy::disallowed_methods, reason = "this test program, not a plugin")]

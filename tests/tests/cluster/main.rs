@@ -10,7 +10,7 @@ use std::fs::{self, File};
 
 use cnm_tests::Namespace;
 
-/// The target of `/proc/<pid>/ns/net` for a namespace.
+/// Returns the target of `/proc/<pid>/ns/net` for a namespace.
 fn net_link(namespace: &Namespace) -> String {
     namespace.run("readlink /proc/self/ns/net").trim().to_owned()
 }
@@ -22,7 +22,7 @@ fn open_net(pid: &str) -> File {
     File::open(&path).unwrap_or_else(|error| panic!("open {path}: {error}"))
 }
 
-/// Ids of the processes in a network namespace, given as by [`net_link`]. The namespace must be open.
+/// Returns the ids of the processes in a network namespace, given as by [`net_link`]. The namespace must be open.
 fn processes_in(net: &str) -> Vec<String> {
     let entries = fs::read_dir("/proc").expect("a /proc").flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());

@@ -16,7 +16,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The Markdown files in a directory, and with `is_recursive` also below it.
+/// Returns the Markdown files in a directory, and with `is_recursive` also below it.
 fn pages(directory: &Path, is_recursive: bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in fs::read_dir(directory).expect("a directory").flatten().map(|entry| entry.path()) {
@@ -29,7 +29,7 @@ fn pages(directory: &Path, is_recursive: bool) -> Vec<PathBuf> {
     found
 }
 
-/// The anchor that GitHub makes of a heading.
+/// Returns the anchor that GitHub makes of a heading.
 fn anchor(heading: &str) -> String {
     let text = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
     text.chars().filter(|character| character.is_alphanumeric() || "-_".contains(*character)).collect()
@@ -52,7 +52,7 @@ fn each_key_of_a_plugin_is_on_its_page() {
     assert_eq!(missing, Vec::<String>::new());
 }
 
-/// The help of a command such as `cnm cluster`, and of all commands below it, each with a heading.
+/// Returns the help of a command such as `cnm cluster`, and of all commands below it, each with a heading.
 fn help_sections(host: &TestHost, command: &str) -> String {
     let help = host.cnm(&format!("{} --help", command.trim_start_matches("cnm")));
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::{TestHost, cnm_program, has_link};
 
-/// How many programs a command starts, and how many bytes all of them read from the kernel.
+/// Returns how many programs a command starts, and how many bytes all of them read from the kernel.
 fn cost(host: &TestHost, command: &str) -> (usize, usize) {
     let environment = format!("env NETCONFPATH=/run/conf CNI_PATH={}", host.plugins().directory());
     host.run("rm -rf /run/trace");
@@ -78,7 +78,7 @@ fn a_plugin_in_batch_mode_sees_what_has_changed_since_its_last_call() {
         let (second, _) = host.attach(&conf, &format!("{kind}2"));
         collect(&[&first]);
         assert!(has_link(&first, "eth0") && !has_link(&second, "eth0"), "{kind}");
-        // In a namespace whose links were listed already.
+        // Add a container in a namespace whose links the plugin has already listed.
         host.add(&conf, &second).succeeds();
         collect(&[]);
         assert!(!has_link(&first, "eth0") && !has_link(&second, "eth0"), "{kind}");

@@ -2,7 +2,7 @@
 
 use crate::test_host::TestHost;
 
-/// Beside Docker and ufw, for example.
+/// Docker and ufw, for example, create chains that drop forwarded packets.
 #[test]
 fn status_and_check_name_the_chain_that_drops_the_packets_of_a_network_without_accept_rules() {
     let host = TestHost::new();
@@ -39,7 +39,7 @@ fn connect_publishes_no_port_on_which_a_program_of_the_host_listens() {
             assert!(!refused.status.success() && text.contains("a program listens at 127.0.0.1"), "{text}");
         }
     }
-    // As systemd-resolved.
+    // Listen on the address that systemd-resolved uses.
     let resolver = host.enter(|| std::net::UdpSocket::bind("127.0.0.53:0").unwrap());
     let port = resolver.local_addr().unwrap().port();
     let published = publish(port, "udp", "");

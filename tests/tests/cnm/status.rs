@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::repair::connect;
 use crate::test_host::TestHost;
 
-/// The report for the host, after a comparison of its problems with the exit status.
+/// Returns the report of `cnm status`, after checking that its problems agree with the exit status.
 fn report(host: &TestHost) -> Value {
     let finished = host.run_cnm("--json status");
     let report: Value = serde_json::from_slice(&finished.stdout).unwrap();
@@ -27,7 +27,7 @@ fn assert_no_problem(host: &TestHost) {
     assert_eq!(report(host)["problems"], json!([]));
 }
 
-/// A host with a VPN that is not used yet, and a container that reaches the outside.
+/// Creates a host with a VPN that is not used yet, and a container that reaches the outside.
 fn host_with_container() -> (TestHost, Sandbox, Sandbox) {
     let host = TestHost::new();
     let outside = host.outside();
@@ -75,7 +75,7 @@ fn it_names_the_route_or_rule_that_cuts_containers_off() {
     assert_problem(&host, "web", "net/ipv4/conf/uplink/forwarding=0");
     host.set_sysctl("net/ipv4/conf/uplink/forwarding", "1");
 
-    // Like ConnMan.
+    // Add a default route through the container's veth, as ConnMan does.
     let veth = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
     host.run(&format!("ip route prepend default dev {veth}"));
     assert_problem(&host, "web", &format!("`default dev {veth}` sends its packets to a container"));
@@ -84,7 +84,7 @@ fn it_names_the_route_or_rule_that_cuts_containers_off() {
 #[test]
 fn routes_that_leave_containers_connected_are_no_problem() {
     let (host, _outside, container) = host_with_container();
-    // Like wg-quick.
+    // Add the route and the routing rules that wg-quick creates.
     host.ip_batch(&[
         "route add default via 100.64.0.1 table 52",
         "rule add priority 20 not fwmark 52 lookup 52",
@@ -162,7 +162,7 @@ fn a_full_range_is_a_problem_but_no_error_for_a_runtime() {
 
 #[test]
 fn a_container_that_waits_for_a_port_is_a_problem_and_stays_behind_in_a_repair() {
-    // The saved results are listed by the ids of the containers, so one of the names comes before the holder's.
+    // Saved results are listed by container id. Try several names, so that one id sorts before the port holder's id.
     for name in ["two", "four", "five"] {
         wait_for_a_port(name);
     }
@@ -177,7 +177,7 @@ fn wait_for_a_port(name: &str) {
     let _third = host.sandbox("three");
     host.assert_refuses(&format!("connect web three --cap {ports}"), "published by another container, one (eth0)");
 
-    // As a runtime does it.
+    // Call `portmap` directly, as a runtime does.
     let conf = Conf::new("portmap", "web").version("1.0.0").with("runtimeConfig", ports).prev_result(&saved["result"]);
     host.call("ADD", &conf, &second).container(saved["containerId"].as_str().unwrap()).run().succeeds();
     host.run(&format!("sed -i s/8081/8080/ {}", path.trim()));

@@ -110,24 +110,24 @@ impl TestHost {
         self.set_fake_result("second", r#"{"cniVersion":"1.0.0","ips":[{"address":"10.90.0.2/24"}]}"#);
     }
 
-    /// The calls of all fake plugins, for example `00-first-ADD`.
+    /// Returns the calls of all fake plugins, for example `00-first-ADD`.
     pub(crate) fn plugin_calls(&self) -> Vec<String> {
         let mut names = self.list_directory("/run/calls");
         names.retain(|name| !name.ends_with(".env") && name != ".keep");
         names
     }
 
-    /// The stdin of a call.
+    /// Returns the stdin of a call.
     pub(crate) fn plugin_stdin(&self, call: &str) -> Value {
         serde_json::from_str(&self.read_file(&format!("/run/calls/{call}")).unwrap()).unwrap()
     }
 
-    /// The `CNI_*` variables of a call.
+    /// Returns the `CNI_*` variables of a call.
     pub(crate) fn plugin_variables(&self, call: &str) -> String {
         self.read_file(&format!("/run/calls/{call}.env")).unwrap()
     }
 
-    /// The names of the files that `cnm` has saved.
+    /// Returns the names of the files that `cnm` has saved.
     pub(crate) fn saved_results(&self) -> Vec<String> {
         self.list_directory("/var/lib/cni/results")
     }
@@ -194,7 +194,7 @@ impl TestHost {
     }
 }
 
-/// The path of the command under test.
+/// Returns the path of the command under test.
 pub(crate) fn cnm_program() -> String {
     cnm_tests::Plugins::under_test().program("cnm").display().to_string()
 }

@@ -8,13 +8,13 @@ use cnm_tests::{Conf, Host, Lan, Running};
 
 /// The LAN of the host, and the DHCP server on its router.
 struct Site {
-    /// It must end before the host is deleted.
+    /// The DHCP server, which must end before the host is deleted.
     _server: Running,
     lan: Lan,
     host: Host,
 }
 
-/// dnsmasq with these further arguments. It gives the addresses 10.1.2.100 to 10.1.2.110.
+/// Starts dnsmasq with additional arguments. It assigns the addresses 10.1.2.100 to 10.1.2.110.
 fn dnsmasq(lan: &Lan, arguments: &[&str]) -> Running {
     let common = [
         "--no-daemon",
@@ -40,14 +40,14 @@ impl Site {
         Self { _server: server, lan, host }
     }
 
-    /// The leases of the server: a line for each, with its end, the MAC address, the address, the name and the client
-    /// identifier.
+    /// Returns the leases of the server: a line for each, with its end, the MAC address, the address, the name and the
+    /// client identifier.
     fn leases(&self) -> Vec<String> {
         self.lan.router.read_file("/run/dnsmasq.leases").unwrap_or_default().lines().map(str::to_owned).collect()
     }
 }
 
-/// A macvlan network on the LAN.
+/// Returns a macvlan network on the LAN.
 fn network() -> Conf {
     Conf::macvlan("lan").with("ipam", serde_json::json!({ "type": "dhcp" }))
 }

@@ -25,9 +25,9 @@ pub(crate) struct Behaviour {
     pub(crate) address: [u8; 4],
     pub(crate) options: BTreeMap<u8, Vec<u8>>,
     pub(crate) is_silent: bool,
-    /// It refuses its own offers, too.
+    /// Whether the server refuses every request, even for an address that it has offered.
     pub(crate) refuses_all: bool,
-    /// Before each DHCPACK, it sends a DHCPNAK in the name of another server.
+    /// Whether the server sends a DHCPNAK in another server's name before each DHCPACK.
     pub(crate) has_rival: bool,
 }
 
@@ -96,7 +96,7 @@ impl Server {
         state.received.clear();
     }
 
-    /// The messages of this type since the last change.
+    /// Returns the messages of this type since the last change.
     pub(crate) fn received(&self, kind: u8) -> Vec<Message> {
         self.state.lock().expect("no panic").received.iter().filter(|message| message.kind == kind).cloned().collect()
     }

@@ -13,7 +13,7 @@ fn a_container_has_addresses_that_only_it_reaches() {
     let (one, result) = host.attach(&network(), "one");
     assert_eq!((one.link("eth0").kind.as_str(), one.link("eth0").up), ("dummy", true));
     assert_eq!(one.address_texts("eth0"), ["10.1.2.2/24", "fd00:1:2::2/64"]);
-    // Packets to its own addresses take the loopback interface, which another plugin brings up.
+    // Packets to the container's own addresses take the loopback interface, which another plugin brings up.
     one.run("ip link set lo up");
     one.assert_reaches("10.1.2.2");
     host.assert_cannot_reach("10.1.2.2");

@@ -1,7 +1,8 @@
 //! Tests of the plugin `firewall` on hosts that drop forwarded packets. As in a runtime, it is called after the plugin
 //! `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod own;
 mod passing;
@@ -22,7 +23,7 @@ struct Network {
 }
 
 impl Network {
-    /// A network with the bridge `br-<name>` and the subnets `10.<number>.0.0/24` and `fd00:<number>::/64`.
+    /// Creates a network with the bridge `br-<name>` and the subnets `10.<number>.0.0/24` and `fd00:<number>::/64`.
     fn new(name: &str, number: u8) -> Self {
         let bridge =
             Conf::bridge(name).subnet(&format!("10.{number}.0.0/24")).subnet(&format!("fd00:{number}::/64")).with_nat();
@@ -71,7 +72,7 @@ impl Network {
     }
 }
 
-/// The addresses in a result, without prefix lengths.
+/// Returns the addresses in a result, without prefix lengths.
 fn addresses(result: &Value) -> Vec<String> {
     let list = result["ips"].as_array().into_iter().flatten();
     list.filter_map(|ip| ip["address"].as_str()?.split('/').next().map(str::to_owned)).collect()

@@ -2,7 +2,7 @@
 
 use cnm_tests::{Finished, Host};
 
-/// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
+/// A directory that is private to the test's host. It is not in `/run`, which the scripts refuse.
 const DIRECTORY: &str = "/var/lib/cni";
 
 /// Runs a job for at most this number of seconds. `qemu` is a script in place of QEMU; the job's directory is `$JOB`.

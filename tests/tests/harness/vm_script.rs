@@ -3,7 +3,7 @@
 
 use cnm_tests::{Finished, Host};
 
-/// A directory that only the test's host sees, but also the scripts. (They refuse `/run`.)
+/// A directory that is private to the test's host. It is not in `/run`, which the scripts refuse.
 const DIRECTORY: &str = "/var/lib/cni";
 
 /// The beginning of each stub of QEMU. `test` is the one test that the virtual machine has got, and `report RESULT`
@@ -20,7 +20,7 @@ struct Stubs {
     cargo_status: u8,
     list_status: u8,
     kernel_exists: bool,
-    /// The script in place of QEMU. `None`: it is not installed.
+    /// The script in place of QEMU. With `None`, QEMU is not installed.
     qemu: Option<&'static str>,
 }
 

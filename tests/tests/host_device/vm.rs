@@ -9,12 +9,12 @@ fn network() -> Conf {
     Conf::new("host-device", "lan").version("1.1.0").with("device", "card0").subnet("10.1.2.0/24")
 }
 
-/// Runs a command in the first network namespace, in which the kernel creates network cards.
+/// Runs a command in the initial network namespace, in which the kernel creates network cards.
 fn outside(host: &Host, line: &str) -> String {
     host.run(&format!("nsenter --net=/proc/1/ns/net {line}"))
 }
 
-/// Moves the card from the first network namespace to the test's host.
+/// Moves the card from the initial network namespace to the test's host.
 fn move_to_host(host: &Host) -> bool {
     let links = host.json("nsenter --net=/proc/1/ns/net ip -j link show");
     let Some(name) =
@@ -26,7 +26,7 @@ fn move_to_host(host: &Host) -> bool {
     true
 }
 
-/// A host with the card. It is up, and has an alias.
+/// Creates a host with the card. It is up, and has an alias.
 fn host_with_card() -> Host {
     // Other links are deleted with the test's host, but the card returns.
     require_features(&[Feature::Dummy]);
@@ -41,7 +41,7 @@ fn host_with_card() -> Host {
     host
 }
 
-/// One test, because there is one card.
+/// All cases are in one test, because the virtual machine has only one network card.
 #[test]
 fn a_card_is_given_to_a_container_and_taken_back() {
     let host = host_with_card();
@@ -68,8 +68,8 @@ fn a_card_is_given_to_a_container_and_taken_back() {
         [one, other].into_iter().for_each(cnm_tests::Sandbox::delete);
     }
 
-    // The container is gone first: the kernel moves the card to the first network namespace. Here that is not the
-    // host's.
+    // If the container is deleted first, the kernel moves the card to the initial network namespace, which is not the
+    // test host's namespace.
     for clean_up in ["DEL", "GC", "ADD"] {
         let (one, _) = host.attach(&network(), "one");
         let call = host.call("DEL", &network(), &one).netns("");

@@ -1,6 +1,7 @@
 //! Tests of the IPAM plugin `host-local`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod allocation;
 mod own;
@@ -12,7 +13,7 @@ use cnm_tests::{AddResult, Conf, Host, Outcome};
 /// The directory of the test network's reserved addresses.
 const STORE: &str = "/var/lib/cni/networks/pool";
 
-/// The test network `pool`, without addresses.
+/// Returns the test network `pool`, without addresses.
 fn pool() -> Conf {
     Conf::host_local("pool")
 }

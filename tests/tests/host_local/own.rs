@@ -60,7 +60,7 @@ fn an_empty_file_does_not_reserve_an_address() {
     assert_eq!(add(&host, &network(), "a").ip().to_string(), "10.1.2.2");
 }
 
-/// They are from the reference plugin or from ours.
+/// The reservations may come from the reference plugin or from cnm.
 #[test]
 fn addresses_that_were_reserved_before_the_last_boot_are_free() {
     let host = Host::new();

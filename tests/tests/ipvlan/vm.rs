@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Feature, Host, KillTest, Lan, require_features};
 use serde_json::json;
 
-/// A network with the host's `eth0` as master. Containers get addresses from 10.1.2.100.
+/// Returns a network with the host's `eth0` as master. Containers get addresses from 10.1.2.100.
 fn network() -> Conf {
     let v4 = json!([{ "subnet": "10.1.2.0/24", "rangeStart": "10.1.2.100" }]);
     Conf::new("ipvlan", "lan").version("1.1.0").with("master", "eth0").range_set(v4)

@@ -4,7 +4,7 @@ use cnm_tests::{Host, Lan, del_tests};
 
 use crate::{dual_stack_network, ipv4_network};
 
-/// A host in a LAN.
+/// Creates a host in a LAN.
 fn host_in_lan() -> (Host, Lan) {
     let host = Host::new();
     let lan = Lan::new(&host);

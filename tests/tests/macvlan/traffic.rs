@@ -36,7 +36,7 @@ fn containers_of_two_hosts_reach_each_other() {
 #[test]
 fn the_mode_decides_whether_containers_reach_each_other() {
     for (mode, direct, reflected) in [("bridge", true, true), ("vepa", false, true), ("private", false, false)] {
-        // `reflected`: whether they do if the switch sends frames back (hairpin).
+        // `reflected`: whether the containers reach each other if the switch sends frames back (hairpin).
         let host = Host::new();
         let lan = Lan::new(&host);
         let conf = crate::ipv4_network().with("mode", mode);

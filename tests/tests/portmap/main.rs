@@ -1,6 +1,7 @@
 //! Tests of the plugin `portmap` with real traffic. As in a runtime, it is called after the plugin `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod detach;
 mod own;
@@ -12,7 +13,7 @@ use std::net::IpAddr;
 use cnm_tests::{AddResult, Conf, OUTSIDE, Sandbox};
 use serde_json::{Value, json};
 
-/// A network with the subnets `10.1.<number>.0/24` and `fd00:1:<number>::/64`.
+/// Returns a network with the subnets `10.1.<number>.0/24` and `fd00:1:<number>::/64`.
 fn network(name: &str, number: u8) -> Conf {
     Conf::bridge(name)
         .subnet(&format!("10.1.{number}.0/24"))
@@ -26,14 +27,14 @@ fn mapping(host: u16, container: u16, protocol: &str) -> Value {
     json!({ "hostPort": host, "containerPort": container, "protocol": protocol })
 }
 
-/// A configuration of the plugin for a network.
+/// Returns a configuration of the plugin for a network.
 fn portmap(network: &Conf, mappings: &[Value]) -> Conf {
     Conf::new("portmap", network.name())
         .with("capabilities", json!({ "portMappings": true }))
         .with("runtimeConfig", json!({ "portMappings": mappings }))
 }
 
-/// A configuration as `cnm connect` passes it.
+/// Returns a configuration as `cnm connect` passes it.
 fn strict(conf: Conf) -> Conf {
     conf.with("cnm.dev/strict-ports", true)
 }

@@ -1,6 +1,7 @@
 //! Tests of the CNI protocol: commands, versions, environment, standard input and output.
 //!
-//! The tests in `own` are about features that the reference plugins do not have. All others also pass with them.
+//! The tests in `own` are about features that the reference plugins do not have. All other tests also pass with the
+//! reference plugins.
 
 mod environment;
 mod own;
@@ -12,12 +13,12 @@ use cnm_tests::{Call, Conf, Host};
 /// All versions of the CNI specification.
 const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
-/// The network of these tests.
+/// Returns the network of these tests.
 fn network() -> Conf {
     Conf::bridge("web").with("isGateway", true).subnet("10.1.2.0/24")
 }
 
-/// A valid call of the plugin `bridge`, which tests change. The sandbox does not exist.
+/// Returns a valid call of the plugin `bridge`, which tests change. The sandbox does not exist.
 fn call<'h>(host: &'h Host, verb: &str) -> Call<'h> {
     host.call_plugin("bridge", verb).conf(&network()).container("one").ifname("eth0").netns("/run/netns/one")
 }

@@ -30,7 +30,7 @@ const PLUGINS: [&str; 22] = [
     "dhcp",
 ];
 
-/// The name that a plugin prints: `host-local-ipam` is another name of `host-local`.
+/// Returns the name that a plugin prints: `host-local-ipam` is another name of `host-local`.
 fn printed_name(kind: &str) -> &str {
     if kind == "host-local-ipam" { "host-local" } else { kind }
 }

@@ -61,7 +61,7 @@ fn a_large_configuration_is_accepted() {
 fn standard_output_has_only_the_result() {
     let host = Host::new();
     let one = host.sandbox("one");
-    // `result`, `succeeds_silently` and `fails` check it.
+    // `result`, `succeeds_silently` and `fails` check that standard output has nothing else.
     let result = host.add(&network(), &one).result();
     host.check(&network().prev_result(&result), &one).succeeds_silently();
     host.del(&network(), &one).succeeds_silently();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{VERSIONS, call, network};
 
-/// The versions that the plugins under test support. Debian's reference plugins have no 1.1.0.
+/// Returns the versions that the plugins under test support. Debian's reference plugins have no 1.1.0.
 fn supported(host: &Host) -> &'static [&'static str] {
     if host.plugins().is_reference() { &VERSIONS[..6] } else { &VERSIONS }
 }

@@ -1,13 +1,14 @@
 //! Tests of the plugin `ptp`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod own;
 
 use cnm_tests::{Conf, Host, OUTSIDE, del_tests};
 use serde_json::json;
 
-/// A network with IPv4 and IPv6, default routes and masquerading.
+/// Returns a network with IPv4 and IPv6, default routes and masquerading.
 fn network() -> Conf {
     Conf::new("ptp", "web")
         .subnet("10.1.2.0/24")

@@ -114,7 +114,7 @@ fn ipam_network() -> Conf {
     Conf::new("host-local", "pool").with("ipam", json!({ "type": "host-local" }))
 }
 
-/// The cases of all plugins.
+/// Returns the cases of all plugins.
 pub(crate) fn all() -> Vec<Case> {
     [
         keys(),
@@ -161,7 +161,7 @@ fn keys() -> Vec<Case> {
     ]
 }
 
-/// The plugin `bridge` in Debian's file 87-podman-bridge.conflist.
+/// Returns the plugin `bridge` in Debian's file 87-podman-bridge.conflist.
 fn podman() -> Conf {
     let ipam = json!({
         "type": "host-local",
@@ -283,7 +283,7 @@ fn errors() -> Vec<Case> {
     ]
 }
 
-/// Cases of the plugin `firewall`. The plugin before it did not run, so there is only its result.
+/// Returns the cases of the plugin `firewall`. The plugin before it did not run, so there is only its result.
 fn firewalls() -> Vec<Case> {
     let previous = json!({ "cniVersion": "1.0.0",
         "interfaces": [{ "name": "br-web" }, { "name": "veth1a2b3c4d" }, { "name": "eth0", "sandbox": "/run/netns/s0" }],

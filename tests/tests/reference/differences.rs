@@ -1,10 +1,11 @@
-//! Accepted differences to the reference plugins, each with its reason. If no case shows one any more, the test fails.
+//! Accepted differences to the reference plugins, each with its reason. The test fails if a listed difference occurs in
+//! no case.
 
 /// An accepted difference.
 pub(crate) struct Difference {
     /// The parts of a key, in this order, separated by `*`. With `$` at the end, the key must end there.
     pub(crate) key: &'static str,
-    /// Why it is accepted.
+    /// Why the difference is accepted.
     pub(crate) reason: &'static str,
 }
 
@@ -28,9 +29,9 @@ pub(crate) const fn difference(key: &'static str, reason: &'static str) -> Diffe
     Difference { key, reason }
 }
 
-/// Accepted differences to all versions, except those of VLANs.
+/// Accepted differences from all versions of the reference plugins. The VLAN differences are in the module `vm`.
 pub(crate) static DIFFERENCES: &[Difference] = &[
-    // Marks by which DEL and GC find our objects.
+    // Marks by which DEL and GC find cnm's objects.
     difference(": host link *.ifalias", "the alias has the owner, by which DEL and GC find the link"),
     difference(": host link *.group$", "the group has the network, by which DEL and GC find the link"),
     difference("link *.txqlen", "the kernel's default queue length; the reference plugin's library sets 0"),
@@ -41,7 +42,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
         ": host sysctl net/ipv6/conf/lo/accept_ra",
         "records that cnm has enabled IPv6 forwarding, so that a repair corrects uplinks that appear later",
     ),
-    // Faster or more robust.
+    // Differences that make cnm faster or more robust.
     difference(
         "_queues",
         "one queue in each direction, which a veth uses by default; the kernel allocates one for each processor",
@@ -69,7 +70,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
         "the host's end is usable at once, so that a container's first IPv6 connection does not wait",
     ),
     difference("v6, added: s0 sysctl net/ipv4/conf/eth0/arp_notify", "there is no IPv4 address to announce"),
-    // Errors.
+    // Differences in errors.
     difference(": result.cniVersion", "errors have the version, as the specification requires"),
     difference(
         ": result.code",
@@ -162,7 +163,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
     ),
 ];
 
-/// Differences that only Debian 12's plugins (1.1.1) show. The newest ones (1.9) do the same as ours.
+/// Differences that only Debian 12's plugins (1.1.1) show. The newest ones (1.9) do the same as cnm.
 pub(crate) static OLDER_DIFFERENCES: &[Difference] = &[
     difference("file */10.* mode", "0600; the reference plugin writes 0644"),
     difference("file */fd00* mode", "0600; the reference plugin writes 0644"),

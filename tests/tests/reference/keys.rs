@@ -1,4 +1,4 @@
-//! Every reference plugin, and every key of its configuration, exists in ours.
+//! Every reference plugin, and every key of its configuration, exists in cnm.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -68,7 +68,7 @@ fn all_plugins_and_keys_of_the_reference_exist() {
     compare(&Plugins::reference());
 }
 
-/// Compares the plugins under test with those in the directory of `reference`.
+/// Compares the plugins under test with the plugins in the directory of `reference`.
 #[track_caller]
 pub(crate) fn compare(reference: &Plugins) {
     let (host, ours) = (Host::new(), Plugins::under_test());
@@ -78,7 +78,8 @@ pub(crate) fn compare(reference: &Plugins) {
     // Debian's containerd installs this plugin of its own tests in the same directory.
     kinds.retain(|kind| kind != "cni-bridge-fp");
     kinds.sort();
-    // The plugin `loopback` has no keys of its own: all names in it belong to the library of all.
+    // The plugin `loopback` has no keys of its own: all names in its binary come from the library that all plugins
+    // share.
     let common = names_in(&reference.program("loopback"));
     assert!(common.contains("cniVersion"), "no names were found in the reference's loopback: {common:?}");
     let mut missing = Vec::new();
@@ -105,8 +106,8 @@ pub(crate) fn compare(reference: &Plugins) {
     assert!(missing.is_empty(), "only the reference plugins have:\n{}", missing.join("\n"));
 }
 
-/// The names of JSON keys in a Go program. It has them as text because the decoder reads them while it runs:
-/// `json:"mtu,omitempty"`. What follows the comma stays, since it tells apart keys of different types.
+/// Returns the names of JSON keys in a Go program. The binary contains them as struct tags: `json:"mtu,omitempty"`.
+/// What follows the comma stays, since it tells apart keys of different types.
 #[track_caller]
 pub(crate) fn names_in(program: &Path) -> BTreeSet<String> {
     const START: &[u8] = b"json:\"";

@@ -27,7 +27,7 @@ fn dual_stack() -> Conf {
     ipv4().subnet("fd00:1:2::/64")
 }
 
-/// All cases.
+/// Returns all cases.
 pub(crate) fn all() -> Vec<Case> {
     let modes = ["bridge", "private", "vepa", "passthru"];
     let modes = modes.map(|mode| case(mode, ipv4().with("mode", mode)).checked());

@@ -27,7 +27,7 @@ const OTHER_KEYS: &[(&str, &[&str])] = &[
     ("vlan", &["linkInContainer"]),
 ];
 
-/// The keys of the reference plugin `kind`.
+/// Returns the keys of the reference plugin `kind`.
 fn reference_keys(kind: &str) -> Vec<String> {
     let listed = OTHER_KEYS.iter().filter(|(plugin, _)| *plugin == kind).flat_map(|(_, keys)| *keys);
     let mut keys: Vec<String> = listed.map(ToString::to_string).collect();

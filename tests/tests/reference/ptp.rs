@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::cases::Case;
 
-/// All cases.
+/// Returns all cases.
 pub(crate) fn all() -> Vec<Case> {
     let case = |name: &str, conf: Conf| Case::new(&format!("ptp {name}"), conf);
     let ipv4 = || Conf::new("ptp", "web").subnet("10.1.2.0/24");

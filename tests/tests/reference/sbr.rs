@@ -12,12 +12,12 @@ fn network() -> Conf {
     Conf::new("sbr", "web")
 }
 
-/// All cases.
+/// Returns all cases.
 pub(crate) fn all() -> Vec<Case> {
     vec![case("dual stack", network()).checked(), Case::new("sbr unchained", network())]
 }
 
-/// Cases that Debian 12's reference plugin does not support.
+/// Returns the cases that Debian 12's reference plugin does not support.
 pub(crate) fn newest() -> Vec<Case> {
     vec![case("table", network().with("table", 200)).checked()]
 }

@@ -7,7 +7,7 @@ use crate::cases::Case;
 
 const KUBERNETES: &str = "IgnoreUnknown=1;K8S_POD_NAME=web;K8S_POD_UID=7f3a";
 
-/// The cases of the plugins that Debian 12 has.
+/// Returns the cases of the plugins that Debian 12 has.
 pub(crate) fn all() -> Vec<Case> {
     let bridge = Conf::bridge("web").with("isGateway", true);
     let mut cases: Vec<Case> = [bridge, Conf::new("macvlan", "web").with("master", "up0"), Conf::new("ptp", "web")]
@@ -19,7 +19,7 @@ pub(crate) fn all() -> Vec<Case> {
     cases
 }
 
-/// Cases that Debian 12's reference plugins do not support.
+/// Returns the cases that Debian 12's reference plugins do not support.
 pub(crate) fn newest() -> Vec<Case> {
     let tap = Conf::new("tap", "web").with("mac", "02:00:00:00:00:0a");
     let mut cases: Vec<Case> =
@@ -32,7 +32,7 @@ pub(crate) fn newest() -> Vec<Case> {
     cases
 }
 
-/// The two ways in which a network of a plugin replaces the gateway.
+/// Returns the two ways in which a network of a plugin replaces the gateway.
 fn of(plugin: &Conf) -> [Case; 2] {
     let routes = json!([{ "dst": "0.0.0.0/0", "gw": "10.7.0.1" }, { "dst": "::/0", "gw": "fd00:7::1" }]);
     [

@@ -15,7 +15,7 @@ fn case(name: &str, ipam: &Value) -> Case {
     Case::new(&format!("static {name}"), network(ipam))
 }
 
-/// All cases.
+/// Returns all cases.
 pub(crate) fn all() -> Vec<Case> {
     let ipv4 = json!({ "addresses": [{ "address": "10.1.2.3/24", "gateway": "10.1.2.1" }] });
     let everything = json!({

@@ -22,7 +22,7 @@ static VLAN_DIFFERENCES: &[Difference] = &[
 #[test]
 fn vlans_equal_those_of_the_reference_plugin() {
     require_features(&[Feature::VlanFiltering]);
-    // Debian's reference plugin (1.1.1) does not have this key and always keeps the default VLAN.
+    // Debian's reference plugin (1.1.1) does not have `preserveDefaultVlan` and always keeps the default VLAN.
     let vlan = |conf: Conf, id: u16| conf.with("vlan", id).with("preserveDefaultVlan", true);
     let cases = [
         Case::new("vlan", vlan(ipv4(), 100)),

@@ -5,7 +5,7 @@ mod own;
 use cnm_tests::{Conf, Host, Sandbox};
 use serde_json::{Value, json};
 
-/// A second network of a container, whose first one has the default route.
+/// Returns a second network of a container, whose first one has the default route.
 fn network() -> Conf {
     Conf::bridge("second").subnet("10.7.0.0/24").with("isGateway", true).routes(&["0.0.0.0/0", "192.0.2.0/24"])
 }
@@ -14,7 +14,7 @@ fn sbr() -> Conf {
     Conf::new("sbr", "second")
 }
 
-/// A container in two networks. Also returns the result for the second one, whose interface is `net1`.
+/// Returns a container in two networks. Also returns the result for the second one, whose interface is `net1`.
 fn container(host: &Host) -> (Sandbox, Value) {
     let (one, _) = host.attach(&Conf::bridge("first").subnet("10.1.2.0/24").with("isDefaultGateway", true), "one");
     let result = host.call("ADD", &network(), &one).ifname("net1").run().succeeds();

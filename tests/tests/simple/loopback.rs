@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Host};
 use serde_json::json;
 
-/// The configuration that containerd uses.
+/// Returns the configuration that containerd uses.
 fn loopback() -> Conf {
     Conf::new("loopback", "cni-loopback").version("0.3.1")
 }
@@ -18,7 +18,7 @@ fn add_brings_lo_up_and_returns_its_addresses() {
     assert_eq!(result["interfaces"], json!([{ "name": "lo", "mac": "00:00:00:00:00:00", "sandbox": one.path() }]));
     for (n, address) in ["127.0.0.1/8", "::1/128"].iter().enumerate() {
         assert_eq!(result["ips"][n]["address"], *address);
-        // Without the interface, containerd would take this address for that of the pod.
+        // Without the interface, containerd would take this address for the pod's address.
         assert_eq!(result["ips"][n]["interface"], 0);
     }
     one.assert_reaches("127.0.0.1");

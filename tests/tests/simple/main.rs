@@ -1,7 +1,7 @@
 //! Tests of the plugins `loopback`, `none` and `host`, which create no interface.
 //!
-//! The tests in `own` are about `none` and `host`, which the reference plugins do not have. All others also pass with
-//! them.
+//! The tests in `own` are about `none` and `host`, which the reference plugins do not have. All other tests also pass
+//! with the reference plugins.
 
 mod loopback;
 mod own;

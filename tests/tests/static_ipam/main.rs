@@ -5,7 +5,7 @@ mod own;
 use cnm_tests::{Conf, Host};
 use serde_json::json;
 
-/// A network whose containers get the addresses of the configuration.
+/// Returns a network whose containers get the addresses of the configuration.
 fn network() -> Conf {
     let ipam = json!({
         "type": "static",

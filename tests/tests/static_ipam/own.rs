@@ -23,7 +23,7 @@ fn gc_and_status_succeed() {
     host.gc(&network).succeeds_silently();
 }
 
-/// Debian 12's `bridge` replaces it by that of the network.
+/// Debian 12's `bridge` replaces the IPAM plugin's DNS settings with the network's settings.
 #[test]
 fn the_dns_setting_of_the_ipam_plugin_stays() {
     let (_host, _one, result) = Host::with_container(&network());

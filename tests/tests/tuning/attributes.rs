@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::{DIRECTORY, network, tuning};
 
-/// All attributes that Debian's version of the reference plugin can change.
+/// Returns all attributes that Debian's version of the reference plugin can change.
 fn all_attributes() -> Conf {
     tuning().with("mac", "02:00:00:00:00:77").with("mtu", 1400).with("promisc", true).with("allmulti", true)
 }

@@ -1,6 +1,7 @@
 //! Tests of the plugin `tuning`. As in a runtime, it is called after the plugin `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All others also pass with it.
+//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
+//! reference plugin.
 
 mod attributes;
 mod check;
@@ -12,12 +13,12 @@ use cnm_tests::Conf;
 /// The directory of the files in which the original values are saved.
 const DIRECTORY: &str = "/run/cni/tuning";
 
-/// A network with IPv4 and IPv6.
+/// Returns a network with IPv4 and IPv6.
 fn network() -> Conf {
     Conf::bridge("web").subnet("10.1.2.0/24").subnet("fd00:1:2::/64").with("isGateway", true)
 }
 
-/// A configuration of the plugin without values to change.
+/// Returns a configuration of the plugin without values to change.
 fn tuning() -> Conf {
     Conf::new("tuning", "web")
 }

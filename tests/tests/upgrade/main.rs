@@ -1,4 +1,4 @@
-//! Containers that other plugins have connected: a released version of ours, and the reference plugins. cnm's plugins
-//! take them over while their connections go on.
+//! Containers that an earlier cnm release or the reference plugins have connected. cnm's plugins take them over without
+//! interrupting their connections.
 
 mod own;

@@ -7,7 +7,7 @@ fn network() -> Conf {
     conf.subnet("10.7.0.0/24").subnet("fd00:7::/64")
 }
 
-/// A LAN whose station is in VLAN 10, too.
+/// Creates a LAN whose station is in VLAN 10, too.
 fn lan(host: &Host) -> Lan {
     let lan = Lan::new(host);
     lan.station.run("ip link add link eth0 name eth0.10 type vlan id 10");

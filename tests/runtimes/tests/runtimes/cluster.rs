@@ -179,7 +179,7 @@ pub(crate) mod others {
         });
     }
 
-    /// The unit stands for a runtime that stops one container at once, and needs long for another.
+    /// The unit simulates a runtime that stops one container at once, and needs long for another.
     #[test]
     fn a_host_that_shuts_down_gets_no_ingress_connections_for_its_stopped_container() {
         let [first, second] = [(); 2].map(|()| Host::with_root(&Root::debian_13()));

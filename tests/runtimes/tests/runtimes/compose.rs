@@ -72,12 +72,12 @@ pub(crate) fn check_project<H: Deref<Target = Host>>(
     assert!(left.is_empty(), "{left:?}");
 }
 
-/// The different addresses that a service finds by a name, as soon as it finds `count`.
+/// Waits until a service resolves a name to `count` distinct addresses, and returns them.
 #[track_caller]
 fn find<H: Deref<Target = Host>>(compose: &Compose<'_, H>, service: &str, name: &str, count: usize) -> Vec<IpAddr> {
     eventually("services find each other by name", || {
         let answer = compose.try_command(&format!("exec -T {service} nslookup -type=a {name}")).text();
-        // The first address is that of the DNS server, with its port.
+        // The first address that nslookup prints is the DNS server, with its port.
         let mut addresses: Vec<IpAddr> =
             answer.lines().filter_map(|line| line.strip_prefix("Address: ")?.trim().parse().ok()).collect();
         addresses.sort();

@@ -14,7 +14,7 @@ use crate::{assert_answers, assert_no_answer};
 /// The processes that run without pods.
 const DAEMON: &[&str] = &["containerd --config"];
 
-/// A typical pod network.
+/// Returns a typical pod network.
 fn network() -> Value {
     json!({
         "cniVersion": "1.0.0",

@@ -25,7 +25,7 @@ fn network(version: &str) -> Chain {
     }))
 }
 
-/// The attachment of a pod. Its id consists of 64 times `digit`.
+/// Returns the attachment of a pod. Its id consists of 64 times `digit`.
 fn pod(digit: char, netns: &str) -> Attachment {
     let id: String = std::iter::repeat_n(digit, 64).collect();
     // This is the burst that CRI-O writes if there is no limit.

@@ -26,7 +26,7 @@ fn start_containerd() -> Containerd {
     containerd
 }
 
-/// Runs a container. `options` are those of `ctr run`, `command` runs in the container.
+/// Runs a container. `options` are passed to `ctr run`, `command` runs in the container.
 #[track_caller]
 fn run(containerd: &Containerd, name: &str, options: &str, command: &str) {
     let group = containerd.control_group();
@@ -96,7 +96,7 @@ mod own {
         let _ = containerd.ctr("container rm web").expect_success();
         let mut output = String::new();
         eventually("the kernel deletes the namespace", || {
-            // The namespace may be deleted after `prune` has looked at the first network.
+            // The kernel may delete the namespace only after `prune` has looked at the first network.
             output += &cnm("network prune --force");
             if output.matches("removed the network").count() == 2 { Ok(()) } else { Err(output.clone()) }
         });

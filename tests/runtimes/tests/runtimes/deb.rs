@@ -12,7 +12,7 @@ use crate::dist::{VERSION, architecture, read_release_file};
 /// Where tests copy the package to.
 const PACKAGE: &str = "/root/cnm.deb";
 
-/// Hosts with Debian 12 and 13, to which the package was copied.
+/// Creates hosts with Debian 12 and 13, to which the package was copied.
 fn hosts() -> impl Iterator<Item = Host> {
     let content = read_release_file(&format!("cnm_{VERSION}-1_{}.deb", architecture()));
     [Root::debian_12(), Root::debian_13()].into_iter().map(move |root| {
@@ -22,7 +22,7 @@ fn hosts() -> impl Iterator<Item = Host> {
     })
 }
 
-/// Hosts on which the package is installed.
+/// Creates hosts on which the package is installed.
 fn hosts_with_package() -> impl Iterator<Item = Host> {
     hosts().inspect(|host| {
         host.run(&format!("apt-get install --yes {PACKAGE}"));
@@ -128,11 +128,11 @@ fn assert_daemons_are_replaced(version: &str) {
         systemd.try_run("cnm overlay").status.success().then_some(()).ok_or_else(String::new)
     });
     users.connect(|line| systemd.run(&format!("cnm {line}")));
-    // Like the unit of 0.1.0-beta.
+    // Like the systemd unit of 0.1.0-beta, which has no `StateDirectory`.
     systemd.run(&format!("sed -i /^StateDirectory/d {UNIT}"));
     systemd.run("systemctl daemon-reload");
 
-    // The second time, the daemons are those of the package.
+    // The second round replaces the daemons that the package itself has started.
     for _ in 0..2 {
         users.assert_undisturbed(&[], || {
             let upgraded = systemd.try_run(&format!("dpkg --install {PACKAGE}"));
@@ -149,7 +149,7 @@ fn assert_daemons_are_replaced(version: &str) {
         assert_eq!(units.lines().count(), 2, "{units}");
         assert_eq!(systemd.run("systemctl is-active cnm-repair"), "active\n");
     }
-    // Its DHCP server must end before the host.
+    // The LAN's DHCP server must end before the host is dropped.
     drop(users);
 }
 
@@ -159,7 +159,7 @@ fn unit_manual_and_completion_are_valid() {
         let verified =
             host.try_run("systemd-analyze verify cnm-repair.service overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
         assert_eq!(verified.expect_success(), "");
-        // systemd 252 does not have this key, and the limit for which it is.
+        // systemd 252 has neither `PollLimitIntervalSec` nor the limit that it configures.
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");
         assert_eq!(verified.error_text().lines().find(is_problem), None);
         host.run("bash -n /usr/share/bash-completion/completions/cnm");
@@ -260,7 +260,7 @@ fn postinst_and_prerm_can_be_repeated_after_a_failure_at_any_step() {
     }
     host.run("chmod -R 755 /root/wrappers");
     let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
-    // Returns whether the script has as many steps.
+    // Returns whether the script has reached the step that is made to fail.
     let run_with_fault = |script: &str, step: usize| {
         systemd.run("truncate --size 0 /root/calls");
         let variables = format!("FAIL={step} PATH=/root/wrappers:/usr/sbin:/usr/bin DPKG_MAINTSCRIPT_PACKAGE=cnm");
@@ -355,7 +355,7 @@ fn assert_follows_podman(systemd: &Systemd) {
     systemd.run(&format!("{podman} create -d overlay -o ingress -o vni=96 --subnet 10.96.0.0/16 pods"));
     wait_for_link(true);
 
-    // Alone, the path unit is sure to notice only a single change that is made while it waits.
+    // Without the watcher, the path unit reliably notices only a single change that is made while it waits.
     systemd.run("systemctl stop cnm-repair");
     let (saved, moved) = ("/etc/containers/networks/pods.json", "/etc/containers/pods.json");
     for (from, to) in [(saved, moved), (moved, saved)] {
@@ -431,7 +431,7 @@ fn systemd_starts_a_killed_resolver_again() {
             if checked.status.success() { Ok(()) } else { Err(checked.error_text()) }
         });
         systemd.run("cnm disconnect web one");
-        // Ending is no failure, so it is not started again, and the service is forgotten.
+        // A regular exit of the resolver is no failure, so systemd does not restart it, and forgets the service.
         eventually("the service ends", || {
             let units = systemd.run("systemctl list-units --all --plain --no-legend cnm-resolver-*.service");
             if units.is_empty() { Ok(()) } else { Err(units) }

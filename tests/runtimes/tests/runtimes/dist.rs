@@ -21,11 +21,11 @@ pub(crate) fn read_release_file(name: &str) -> Vec<u8> {
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}; create it with: make dist", path.display()))
 }
 
-/// A host to whose directory `/root` a file of the release was copied.
+/// Creates a host to whose directory `/root` a file of the release was copied.
 fn host_with(root: &Root, name: &str) -> Host {
     let host = Host::with_root(root);
     host.write_file(&format!("/root/{name}"), read_release_file(name));
-    // Networks switch it on, and it stays, because other programs may have come to need it.
+    // Networks enable forwarding, and uninstalling leaves it on, because other programs may need it by then.
     host.set_sysctl("net/ipv4/ip_forward", "1");
     host
 }
@@ -40,7 +40,8 @@ impl State {
     fn of(host: &Host) -> Self {
         let list =
             "find /etc /opt /usr /var/lib/cni /var/lib/systemd -type d -printf %p:%m\\n -o -printf %p:%m:%s:%l\\n";
-        // In these, systemd and the package managers have files that change.
+        // Search `/run` and `/var/lib` only for cnm's names: systemd and the package managers change their own files
+        // there.
         let by_name = "find /run /var/lib -name *cnm* -not -name .cnm-tests* -o -name *overlay-agent*";
         let files = (host.run(list) + &host.run(by_name)).lines().map(String::from).collect();
         Self { network: host.snapshot().without(&["file "]), files }
@@ -125,7 +126,7 @@ fn assert_package_leaves_nothing(name: &str, install: &str, remove: &str) {
         host.run(&format!("cnm {command}"));
     }
     host.run("ip netns exec one ping -c 1 -W 2 10.80.0.1");
-    // An upgrade repairs.
+    // An upgrade of the package restores deleted firewall rules.
     host.run("nft delete table inet cnm");
     host.run(&format!("{install} /root/{name}"));
     host.run("cnm check web one");

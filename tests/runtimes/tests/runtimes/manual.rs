@@ -11,7 +11,8 @@ mod others {
     const README: &str = include_str!("../../../../README.md");
     const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md");
 
-    /// The commands of a page's `console` blocks: the hosts that the prompt names, the line, and what it prints.
+    /// Returns the commands of a page's `console` blocks: the hosts that the prompt names, the line, and what it
+    /// prints.
     fn commands(page: &str) -> Vec<(&'static [usize], &str, String)> {
         let mut commands: Vec<(&[usize], &str, String)> = Vec::new();
         for line in page.split("```").filter_map(|block| block.strip_prefix("console\n")).flat_map(str::lines) {
@@ -53,7 +54,7 @@ mod others {
         }
     }
 
-    /// Two hosts with an archive of the binaries, and with the image `busybox` in their engines.
+    /// Returns two hosts with an archive of the binaries, and with the image `busybox` in their engines.
     fn start_hosts(engines: [&str; 2]) -> ([Systemd; 2], Lan) {
         let [first, second] = [(); 2].map(|()| Host::with_root(&Root::debian_13()));
         let lan = Lan::new(&first);

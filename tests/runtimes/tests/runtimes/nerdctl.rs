@@ -10,7 +10,7 @@ use crate::assert_answers;
 /// The container's id: nerdctl's namespace and 64 hexadecimal digits.
 const CONTAINER: &str = "default-1f3870be274f6c49b3e31a0c6728957f1f3870be274f6c49b3e31a0c6728957f";
 
-/// A network as nerdctl writes it.
+/// Returns a network as nerdctl writes it.
 fn network(name: &str, bridge: &str, subnet: &str, gateway: &str) -> Chain {
     Chain::new(json!({
         "cniVersion": "1.0.0",
@@ -45,7 +45,7 @@ fn process(sandbox: &Sandbox) -> (Running, String) {
     (process, path)
 }
 
-/// An attachment with a published port. The keys of `portMappings` are those of go-cni.
+/// Returns an attachment with a published port. The keys of `portMappings` are spelled as go-cni writes them.
 fn attachment(netns: &str, ifname: &str) -> Attachment {
     let mapping = |protocol: &str| json!({ "HostPort": 8080, "ContainerPort": 80, "Protocol": protocol, "HostIP": "" });
     Attachment {
@@ -57,7 +57,7 @@ fn attachment(netns: &str, ifname: &str) -> Attachment {
     }
 }
 
-/// The hook createRuntime: DEL without a namespace, then ADD.
+/// Returns the hook createRuntime: DEL without a namespace, then ADD.
 #[track_caller]
 fn attach(host: &Host, chain: &Chain, at: &Attachment) -> Value {
     chain.del(host, &at.without_namespace(), None).expect("DEL before ADD");
@@ -71,7 +71,7 @@ fn detach(host: &Host, chain: &Chain, at: &Attachment, result: &Value) {
     chain.del(host, &after, Some(result)).unwrap_or_else(|outcome| panic!("DEL: {}{}", outcome.stdout, outcome.stderr));
 }
 
-/// Runs ADD and DEL for a temporary sandbox, so that what stays on the host exists.
+/// Runs ADD and DEL for a temporary sandbox, to create the state that stays on the host.
 #[track_caller]
 fn prepare_networks(host: &Host, chains: &[&Chain]) {
     let sandbox = host.sandbox("first");
@@ -213,7 +213,7 @@ mod own {
         let [one, two, other] = &sandboxes;
         one.assert_reaches(OUTSIDE[0]);
         two.assert_reaches("10.4.9.1");
-        // It must also work if bridged frames do not pass iptables.
+        // Isolation must also work if bridged frames do not pass iptables.
         host.try_run("sysctl -q -w net.bridge.bridge-nf-call-iptables=0");
         one.assert_cannot_reach(&addresses[1]);
         other.assert_cannot_reach(&addresses[0]);

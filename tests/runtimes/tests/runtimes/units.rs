@@ -1,7 +1,7 @@
 //! Plugins in a systemd unit, whose remaining processes are killed when its command ends.
 
 mod own {
-    /// It needs the root file system of Debian 13.
+    /// These tests need the root file system of Debian 13.
     mod slow {
         use cnm_runtime_tests::{Machine, Systemd};
         use cnm_tests::{Host, Root};

@@ -29,7 +29,7 @@ fn no_program_is_started() {
         let (mut calls, outcome) = cnm_tests::SystemCalls::count(host.call(verb, &conf, &one));
         outcome.succeeds();
         if verb == "DEL" {
-            // Its child executes no program, and only deletes the ifb.
+            // Ignore the plugin's one child, which executes no program and only deletes the ifb device.
             calls.0.retain(|name, count| !(["fork", "clone"].contains(&name.as_str()) && *count == 1));
         }
         calls.assert_starts_no_program();

@@ -1,4 +1,4 @@
-//! Upgrade and downgrade: our plugin and the reference plugin can follow each other.
+//! Upgrade and downgrade: cnm's plugin and the reference plugin can take over each other's containers.
 
 use cnm_tests::{Host, Plugins};
 
@@ -26,8 +26,8 @@ fn each_plugin_checks_and_deletes_the_limits_of_the_other() {
     }
 }
 
-/// The reference plugin names the ifb device after the container only. So our plugin must use another name for a second
-/// interface, and each DEL must delete the right device.
+/// The reference plugin names the ifb device after the container only. So cnm's plugin must use another name for a
+/// second interface, and each DEL must delete the right device.
 #[test]
 fn a_second_interface_does_not_use_the_device_of_the_reference_plugin() {
     let (host, one, attached) = Host::with_container(&network());

@@ -19,7 +19,7 @@ fn kill_test(conf: Conf) -> KillTest {
     KillTest::new(host, conf)
 }
 
-/// A test of a network with all kinds of rules, in nftables.
+/// Creates a kill test of a network with all kinds of rules, in nftables.
 fn nftables() -> KillTest {
     let conf = nat_network().with("macspoofchk", true).with("icc", false);
     kill_test(conf.version("1.1.0").with("ipMasqBackend", "nftables"))

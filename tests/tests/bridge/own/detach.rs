@@ -5,7 +5,7 @@ use cnm_tests::{Conf, Host, Sandbox};
 use super::assert_no_firewall_rules;
 use crate::{dual_stack_network, nat_network};
 
-/// A network whose endpoints have firewall rules.
+/// Returns a network whose endpoints have firewall rules.
 fn filtered_network(backend: &str) -> Conf {
     nat_network().with("ipMasqBackend", backend).with("macspoofchk", true)
 }

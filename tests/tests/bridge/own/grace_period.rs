@@ -1,10 +1,10 @@
-//! DEL leaves the kernel's grace periods to a child, where that is safe.
+//! DEL lets a child process wait for the kernel's RCU grace periods, where that is safe.
 
 use cnm_tests::{Conf, Host, Outcome, Sandbox};
 
 use crate::nat_network;
 
-/// A network whose DEL also deletes firewall rules.
+/// Returns a network whose DEL also deletes firewall rules.
 fn network() -> Conf {
     nat_network().with("macspoofchk", true)
 }
@@ -43,7 +43,7 @@ fn a_child_deletes_the_link_only_if_orphans_are_reaped() {
         let trace = host.read_file("/run/trace").expect("a trace");
         let process = |call: &str| trace.lines().find(|line| line.contains(call))?.split(' ').next();
         assert_eq!(process("RTM_DELLINK").expect("a deletion") != process("execve").expect("a start"), has_child);
-        // It has none of the runtime's pipes, and no lock.
+        // The child holds none of the runtime's pipes, and no lock.
         assert_eq!(process("close_range(1, ").is_some(), has_child, "{trace}");
     }
 }

@@ -4,8 +4,8 @@ use cnm_tests::Host;
 
 use crate::{ipv4_network, nat_network};
 
-/// The host asks for the MAC address of a container with its link-local address, which it must not check for duplicates
-/// first.
+/// The host sends neighbour solicitations from its link-local address, so that address must not wait for duplicate
+/// address detection.
 #[test]
 fn the_first_ipv6_connection_does_not_wait_for_duplicate_address_detection() {
     let host = Host::new();

@@ -12,7 +12,7 @@ fn an_internal_network_cannot_reach_the_outside() {
     let internal = nat_network().with("internal", true);
     let (one, first) = host.attach(&internal, "one");
     let (_two, second) = host.attach(&internal, "two");
-    // Not even with forwarding enabled and routes set by hand.
+    // The outside stays unreachable even with forwarding enabled and routes set by hand.
     host.set_sysctl("net/ipv4/ip_forward", "1");
     host.set_sysctl("net/ipv6/conf/all/forwarding", "1");
     outside.run(&format!("ip route add {V4} via 198.51.100.1"));
@@ -76,7 +76,7 @@ fn without_icc_containers_reach_only_the_outside_and_the_gateway() {
         two.assert_reaches(address);
         let other = second.addresses()[family].addr();
         one.assert_cannot_reach(other);
-        // Not through the gateway, either.
+        // The containers do not reach each other through the gateway, either.
         one.run(&format!("ip route add {other} via {}", first.gateway(family)));
         two.run(&format!("ip route add {} via {}", first.addresses()[family].addr(), second.gateway(family)));
         one.assert_cannot_reach(other);

@@ -16,7 +16,7 @@ fn the_first_network_stays_the_gateway_outside_of_kubernetes() {
     let nerdctl = "IgnoreUnknown=1;NERDCTL_CNI_DHCP_HOSTNAME=web";
     for args in ["", podman, nerdctl, "IgnoreUnknown=1;K8S_POD_UID="] {
         for conf in [second_bridge(), second_network("ptp").routes(&["0.0.0.0/0", "::/0"])] {
-            // The bridge of the round before has the gateway's address.
+            // The previous round's bridge still has the gateway address.
             let _ = host.try_run("ip link del br-second");
             host.call("ADD", &conf, &one).ifname("net1").args(args).run().succeeds();
             assert_eq!(exits(&one), ["eth0", "eth0"], "{args} {conf:?}");
@@ -55,7 +55,7 @@ fn repair_restores_the_order_of_add() {
     }
 }
 
-/// 0.1.0 puts the default route of every second network behind that of the first one.
+/// 0.1.0 always puts a second network's default route after the first network's default route.
 #[test]
 fn check_and_repair_leave_a_route_behind_the_first_network_alone() {
     let host = Host::new();

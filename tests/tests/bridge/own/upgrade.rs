@@ -1,4 +1,4 @@
-//! Upgrade and downgrade: our plugin and the reference plugin can follow each other.
+//! Upgrade and downgrade: cnm's plugin and the reference plugin can take over each other's containers.
 
 use cnm_tests::{Conf, Host, Plugins};
 
@@ -62,8 +62,8 @@ fn both_plugins_can_use_the_same_bridge_and_subnet() {
 }
 
 /// After a downgrade, the reference plugin (1.1.1) deletes the interface and releases the addresses. Then it fails,
-/// because its iptables chain is missing. The second DEL, which runtimes try, succeeds. Our nftables elements stay
-/// until the next DEL or GC of our plugin, or a reboot.
+/// because its iptables chain is missing. The second DEL, which runtimes try, succeeds. cnm's nftables elements stay
+/// until the next DEL or GC of cnm's plugin, or a reboot.
 #[test]
 fn the_reference_plugin_deletes_our_containers_except_the_nftables_elements() {
     let host = Host::new();
@@ -84,7 +84,7 @@ fn the_reference_plugin_deletes_our_containers_except_the_nftables_elements() {
     host.assert_unchanged(&before);
 }
 
-/// It does not know the filter of the subnet in nftables.
+/// The reference plugin does not know cnm's nftables filter for the subnet.
 #[test]
 fn with_iptables_the_reference_plugin_deletes_all_rules_of_iptables() {
     let host = Host::new();

@@ -5,11 +5,11 @@ use crate::test_host::TestHost;
 
 /// What a command does.
 enum Expected {
-    /// It succeeds with exactly this output.
+    /// The command succeeds with exactly this output.
     Prints(&'static str),
-    /// It succeeds, and this is a part of its output.
+    /// The command succeeds, and this is a part of its output.
     Contains(&'static str),
-    /// It ends with this exit status, and this is a part of its error.
+    /// The command ends with this exit status, and this is a part of its error.
     Fails(i32, &'static str),
 }
 
@@ -20,7 +20,7 @@ const SHOP: &str = "8d9001d32c6a703d95921a77115050f33dd823d3f1730bd35215dcbecad6
 
 /// The commands are run in this order.
 const COMMANDS: &[(&str, Expected)] = &[
-    // docker network
+    // The commands of `docker network`.
     ("create web", Prints(WEB)),
     ("create --driver bridge --attachable --disable-dns --subnet 10.7.0.0/24 --aux-address r=10.7.0.5 db", Prints(DB)),
     ("connect web one", Contains("eth0 of one is connected to web")),
@@ -50,7 +50,7 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("disconnect --force web one", Prints("eth0 of one is disconnected from web\n")),
     ("rm web", Prints("web\n")),
     ("prune --force", Contains("db: removed the network, because no container uses it\n")),
-    // podman network
+    // The commands of `podman network`.
     ("create --disable-dns --ignore shop", Prints(SHOP)),
     ("create --disable-dns --ignore shop", Prints(SHOP)),
     ("exists shop", Prints("")),

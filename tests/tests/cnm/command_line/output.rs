@@ -215,7 +215,7 @@ fn every_command_has_help() {
     assert!(host.cnm("--version").starts_with("cnm "));
 }
 
-/// The default directories are those of `make install`, podman, nerdctl and Debian.
+/// The default directories are where `make install`, podman, nerdctl and Debian put plugins.
 #[test]
 fn without_cni_path_plugins_are_found_in_the_usual_directories() {
     let usual = "/opt/cni/bin /usr/local/libexec/cni /usr/local/lib/cni /usr/libexec/cni /usr/lib/cni";

@@ -138,7 +138,7 @@ fn the_next_free_interface_is_used() {
 #[test]
 fn containers_of_podman_and_nerdctl_are_found_by_name_and_id() {
     let host = TestHost::new();
-    // Their namespaces have names that the user does not know.
+    // The containers' namespaces have names that the user does not know.
     let (web, db) = (host.sandbox("netns-1"), host.sandbox("netns-2"));
     host.cnm("network create a");
     host.cnm("network create b");

@@ -29,7 +29,7 @@ fn an_allocation_has_the_names_and_the_id_that_nomad_shows() {
     host.cnm("disconnect net web-ae8eb08d");
 }
 
-/// After a failure, Nomad ends the allocation.
+/// Nomad stops an allocation whose CHECK fails.
 #[test]
 fn the_check_of_nomad_fails_only_without_address_or_port() {
     let (host, conf) = (Host::new(), Conf::bridge("nomad").subnet("172.26.64.0/20").with_nat());
@@ -53,7 +53,7 @@ fn the_check_of_nomad_fails_only_without_address_or_port() {
     assert!(!passes(&conf, &nomad_args()) && !passes(&chained[1], &nomad_args()));
 }
 
-/// RootlessKit gives a user a `/run` with links to the entries of the host's.
+/// RootlessKit gives a user a `/run` with links to the entries of the host's `/run`.
 const ROOTLESS: &str = r#"set -e
 mount --rbind /run /mnt && mount -t tmpfs none /run && mkdir /run/.ro && mount --rbind /mnt /run/.ro && rm -rf /run/mount
 for file in /run/.ro/*; do ln -s ".ro/${file##*/}" /run/; done
@@ -82,7 +82,7 @@ fn a_rootless_runtime_has_its_own_locks_and_state_beside_those_of_root() {
     host.cnm("disconnect web one");
 }
 
-/// 0.2.0 has not stored the names of Nomad.
+/// 0.2.0 did not store the names that Nomad passes.
 #[test]
 fn an_allocation_without_the_names_of_nomad_is_no_problem() {
     let host = TestHost::new();

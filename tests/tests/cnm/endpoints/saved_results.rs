@@ -158,7 +158,7 @@ fn connect_is_undone_if_the_result_cannot_be_saved() {
     let error = host.cnm_error("connect net web");
     assert!(error.contains("cannot save the result in /var/lib/cni/results/net-"), "{error}");
     assert_eq!(host.plugin_calls(), [""; 0]);
-    // This one has inodes for the directory and the file before ADD, but none for the file with the result.
+    // This file system has inodes for the directory and the file before ADD, but none for the file with the result.
     host.run("mount -t tmpfs -o size=64k,nr_inodes=3 none /var/lib/cni");
     let error = host.cnm_error("connect net web");
     assert!(error.contains("cannot save the result in /var/lib/cni/results/net-"), "{error}");

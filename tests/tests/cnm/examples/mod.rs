@@ -30,8 +30,8 @@ fn parse(file: &Path) -> Value {
 #[test]
 fn every_example_can_be_connected_and_disconnected() {
     let mut files = examples();
-    // The module `vm` has the tests of the first two, `overlay_example` those of the next two. containerd tests the
-    // last one.
+    // Examples that are tested elsewhere: the first two in the module `vm`, the next two in the module `overlay`, and
+    // the last one with containerd.
     let others = [
         "dummy.conflist",
         "ipvlan.conflist",

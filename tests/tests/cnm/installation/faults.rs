@@ -1,6 +1,6 @@
 //! `cnm install`, `cnm uninstall` and the scripts of the Debian package fail at each step, and are repeated.
 
-/// It runs the commands hundreds of times.
+/// These tests are slow, because they run the commands hundreds of times.
 mod slow {
     use std::collections::HashMap;
 
@@ -16,12 +16,13 @@ mod slow {
         find $places -type f -not -name installed.json -size -1000k -exec cksum {} + | sort
         find $places -type f -size +999k -printf '%p %s\\n' | sort
         sort var/lib/dpkg/diversions";
-    /// Stands for the binary of the plugins, with fewer names.
+    /// A script that stands in for the plugins' binary, and lists fewer plugins.
     const PLUGINS: &str = "#!/bin/sh\n# /run/cnm.lock\ntest \"$1\" = --plugins && echo bridge ptp\n";
     /// A `systemctl` that only knows which units are enabled.
     const SYSTEMCTL: &str = "#!/bin/sh\ncase $1 in enable) touch /run/enabled/$3;; disable) rm -f /run/enabled/$3;; \
                              is-*) test -e /run/enabled/$2;; esac\n";
-    /// A command of the package's scripts. It fails if it has the number in `FAIL` among the calls for three plugins.
+    /// A wrapper for a command that the package's scripts run. It counts the calls that concern three of the plugins,
+    /// and fails at the call number `$FAIL`.
     const WRAPPER: &str = "#!/bin/sh\ncase \"$*\" in */bandwidth* | */dummy* | */vrf*)
         echo >>/run/calls; test $(wc -l </run/calls) != \"$FAIL\" || exit 1;; esac\nexec /usr/bin/${0##*/} \"$@\"\n";
 
@@ -48,8 +49,8 @@ mod slow {
         move || drop(shell(host, &script).expect_success())
     }
 
-    /// Runs a command, and returns its steps: a system call, its number among those of its name, and its arguments. Of
-    /// the manual pages and the units, only one counts.
+    /// Runs a command, and returns its steps, each as a system call's name, occurrence number and arguments. Only one
+    /// manual page and one unit are included.
     fn steps(host: &Host, command: &str) -> Vec<(String, usize, String)> {
         let _ = shell(host, &format!("strace -y -o /run/trace -e trace={CALLS} {command}")).expect_success();
         let (mut counts, mut steps) = (HashMap::new(), Vec::new());
@@ -86,7 +87,7 @@ mod slow {
         assert!(installed.contains("run/enabled/cnm-repair.service") && installed.contains("replaced-by-cnm/bridge"));
 
         for step in &install_steps {
-            // A kill between two renames leaves the most.
+            // A kill between two renames leaves the most incomplete state.
             let faults =
                 if step.0.starts_with("rename") { &["error=ENOSPC", "signal=KILL"][..] } else { &["error=ENOSPC"] };
             for fault in faults {
@@ -111,7 +112,7 @@ mod slow {
             if !failed.status.success() {
                 let _ = shell(host, uninstall).expect_success();
             } else if failed.error_text().contains("warning: cannot delete /usr/local/") {
-                // The record is gone, so the last empty directories can only be reported.
+                // The installation's record is gone, so the last empty directories can only be reported.
                 let _ = shell(host, "find /usr/local -mindepth 1 -type d -empty -delete").expect_success();
             }
             assert_eq!(list(host), before, "{step:?}: {}", failed.error_text());

@@ -60,7 +60,7 @@ pub(crate) fn isolate_installation(host: &Host) {
     for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
         host.run(&format!("mount -t tmpfs tmpfs {directory}"));
     }
-    // `cnm uninstall` deletes files in these. Overlays keep the machine's files safe.
+    // `cnm uninstall` deletes files in these directories. Overlays keep the machine's files safe.
     for (directory, name) in [("/etc", "etc"), ("/var/lib", "lib")] {
         if host.try_run(&format!("findmnt --types overlay {directory}")).status.success() {
             continue;
@@ -73,7 +73,7 @@ pub(crate) fn isolate_installation(host: &Host) {
     }
 }
 
-/// A host with the binaries in a directory like the archive, and with two plugins of another project.
+/// Creates a host with the binaries in a directory like the archive, and with two plugins of another project.
 fn host_with_other_plugins() -> TestHost {
     let host = TestHost::new();
     isolate_installation(&host);
@@ -130,7 +130,7 @@ fn no_backup_is_lost_to_another_installer_or_to_the_hard_links_of_0_2_0() {
     host.write_file("/opt/cni/bin/bridge", "newer bridge");
     host.run(&format!("{CNM} install"));
 
-    // What `cp portmap /opt/cni/bin` has made of an installation of 0.2.0.
+    // Simulate `cp portmap /opt/cni/bin` over a 0.2.0 installation, whose plugins are hard links to one file.
     host.write_file("/opt/copied", "copied portmap");
     for name in host.run("/run/archive/cnm-plugins --plugins").split_whitespace() {
         host.run(&format!("ln -f /opt/copied /opt/cni/bin/{name}"));
@@ -189,7 +189,7 @@ fn with_root_only_files_are_installed_and_removed() {
     host.cnm("disconnect bridge one");
 }
 
-/// How many different files `cnm` and podman's drivers are, below `root`.
+/// Returns how many different files `cnm` and podman's drivers are, below `root`.
 fn count_copies_of_cnm(host: &TestHost, root: &str) -> usize {
     let mut inodes = BTreeSet::new();
     for name in ["bin/cnm", "libexec/netavark/cnm-bridge", "libexec/netavark/cnm-macvlan", "libexec/netavark/overlay"] {
@@ -205,7 +205,7 @@ fn podmans_drivers_become_links_to_the_command() {
     let drivers = "/run/stage/usr/local/libexec/netavark";
     host.write_file(&format!("{drivers}/overlay"), "another project's driver");
     let before = list_files(&host, "/run/stage");
-    // 0.3.0 has installed copies.
+    // 0.3.0 installed the drivers as copies, not as links.
     host.run(&format!("cp {CNM} {drivers}/cnm-bridge"));
 
     for _ in 0..2 {
@@ -226,7 +226,7 @@ fn podmans_drivers_share_one_copy_on_another_file_system() {
     assert_eq!(count_copies_of_cnm(&host, ""), 2);
 }
 
-/// They copy all binaries, which are large without optimisation.
+/// These tests copy all binaries, which are large without optimisation.
 mod slow {
     use super::*;
 
@@ -265,7 +265,7 @@ mod slow {
         host.set_sysctl("net/ipv4/ip_forward", "1");
         let (files, state) = (list_files(&host, "/opt /usr/local"), host.snapshot());
 
-        // The second installation must not take the plugins of the first for those of another project.
+        // The second installation must not mistake the first installation's plugins for another project's.
         for _ in 0..2 {
             let _ = host.start("sh", &["-c", &format!("umask 077 && {CNM} install")]).finish().expect_success();
         }

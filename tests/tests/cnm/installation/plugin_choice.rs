@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::repair::PUBLISHED;
 use crate::test_host::{TestHost, cnm_program, has_link};
 
-/// A host with the reference plugins in `/run/plugins`.
+/// Creates a host with the reference plugins in `/run/plugins`.
 fn host_with_both() -> TestHost {
     let host = TestHost::new();
     host.run(&format!("cp -rs {}/. /run/plugins", Plugins::reference().directory()));
@@ -26,7 +26,7 @@ fn add_web(host: &TestHost, keys: &Value) {
     host.add_network("web", "1.0.0", json!([bridge, portmap, {"type": "firewall"}]));
 }
 
-/// The output of `cnm status`, which must fail.
+/// Returns the output of `cnm status`, which must fail.
 #[track_caller]
 fn failed_status(host: &TestHost, line: &str) -> String {
     let status = host.run_cnm(line);

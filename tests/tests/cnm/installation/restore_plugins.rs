@@ -8,7 +8,7 @@ mod slow {
 
     use crate::installation::install::isolate_installation;
 
-    /// A host on which cnm has replaced the reference plugins in `/opt/cni/bin`.
+    /// Creates a host on which cnm has replaced the reference plugins in `/opt/cni/bin`.
     fn host_with_replaced_plugins() -> Host {
         let host = Host::new();
         host.run(&format!("cp -R {} /run/reference", Plugins::reference().directory()));
@@ -81,7 +81,7 @@ mod slow {
         assert!(refused.contains("containers are connected: named (eth0) in own\n"), "{refused}");
         host.run(&format!("env CNI_PATH={} /usr/local/bin/cnm rm --force own unused", host.plugins().directory()));
 
-        // A container of the reference plugins does not prevent the rest, and does not notice it.
+        // A container of the reference plugins does not block the rest of the uninstallation, and keeps working.
         cnm(&host, "uninstall");
         assert!(lan.station.query_tcp(("10.1.2.10", 8082)).is_some());
         new.assert_reaches("198.51.100.2");

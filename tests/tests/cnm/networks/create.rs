@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-/// The addresses of a result of ADD, without prefix length.
+/// Returns the addresses of a result of ADD, without prefix length.
 fn addresses(result: &Value) -> Vec<String> {
     let ips = result["ips"].as_array().unwrap().iter();
     ips.map(|ip| ip["address"].as_str().unwrap().split('/').next().unwrap().to_owned()).collect()
@@ -293,7 +293,7 @@ fn plugins_accept_every_option() {
     drop(outside);
 }
 
-/// 0.1.0-beta could create it.
+/// 0.1.0-beta could create a network named `default`.
 #[test]
 fn an_existing_network_default_can_be_ignored() {
     let host = TestHost::new();

@@ -6,7 +6,7 @@ use crate::test_host::TestHost;
 
 const ACCEPT_RA: &str = "net/ipv6/conf/uplink/accept_ra";
 
-/// A host with a container that has IPv6.
+/// Creates a host with a container that has IPv6.
 fn host_with_container(prepare: impl FnOnce(&TestHost)) -> TestHost {
     let host = TestHost::new();
     prepare(&host);
@@ -25,7 +25,7 @@ fn status_reports_it_and_repair_asks_its_routers() {
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(!status.status.success() && text.contains("router advertisements on uplink are ignored"), "{text}");
 
-    // Its own solicitations would be captured, too.
+    // The outside machine's own router solicitations would be captured, too.
     outside.set_sysctl("net/ipv6/conf/eth0/accept_ra", "0");
     outside.run("nft add table ip6 t ; add chain ip6 t c { type filter hook prerouting priority 0 ; }");
     outside.run("nft add rule ip6 t c iif eth0 ip6 hoplimit 255 icmpv6 type nd-router-solicit counter");

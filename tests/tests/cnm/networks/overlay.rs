@@ -39,7 +39,7 @@ fn overlay_prints_what_the_agent_answers() {
     agent.join().unwrap();
 }
 
-/// The first released agent does not tell its layout of the firewall's tables.
+/// The first released agent does not report its firewall layout version.
 #[test]
 fn overlay_says_that_the_agent_runs_since_before_an_upgrade() {
     let host = TestHost::new();

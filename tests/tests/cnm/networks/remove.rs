@@ -20,7 +20,7 @@ fn prune(host: &TestHost, answer: &str) -> Finished {
 fn a_network_in_use_is_removed_only_with_force() {
     let host = TestHost::new();
     let (one, two) = (host.sandbox("one"), host.sandbox("two"));
-    // As container runtimes do. Otherwise the resolver does it, and it stays.
+    // Bring `lo` up, as container runtimes do. Otherwise the resolver would bring it up, and the change would remain.
     two.run("ip link set lo up");
     // The plugin `firewall` leaves empty chains, like the reference plugin.
     host.cnm("network create first");
@@ -115,7 +115,7 @@ fn prune_asks_before_it_removes_unused_networks() {
     assert_eq!(host.cnm_json("network prune --force")[0]["networkRemoved"], json!(false));
 }
 
-/// A mistake in a file must not prevent that the network is removed, or others.
+/// A mistake in a network's file must not prevent the removal of that network or of other networks.
 #[test]
 fn a_network_with_an_invalid_option_can_be_removed() {
     let host = TestHost::new();

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-/// A host with the network `net`. `bridge` and `ipam` are additional keys for the plugins `bridge` and `host-local`.
+/// Creates a host with the network `net`. `bridge` and `ipam` are additional keys for the plugins `bridge` and
+/// `host-local`.
 fn host_with_keys(bridge: &Value, ipam: &Value) -> TestHost {
     let host = TestHost::new();
     let (mut plugin, mut addresses) = (json!({"type": "bridge", "bridge": "br-net"}), json!({"type": "host-local"}));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::{TestHost, assert_reaches_if};
 
-/// The addresses in a result of ADD.
+/// Returns the addresses in a result of ADD.
 pub(super) fn addresses(result: &Value) -> Vec<String> {
     let ips = result["ips"].as_array().unwrap().iter();
     ips.map(|ip| ip["address"].as_str().unwrap().to_owned()).collect()
@@ -30,12 +30,12 @@ pub(super) fn subnets() {
     assert!(host.cnm_error("connect n three").contains("no IP addresses available"));
 }
 
-/// Neither a container nor a host gets such an address.
+/// Neither a container nor a host gets an address that `--aux-address` reserves.
 pub(super) fn aux_address() {
     let host = TestHost::new();
     let _outside = host.outside();
     let _one = host.sandbox("one");
-    // The host's part of the overlay follows from its address 198.51.100.1.
+    // The overlay's host subnet follows from the host's address 198.51.100.1.
     for (options, subnet) in [("", "10.7.1.0/24"), ("-d overlay", "10.7.0.0/16")] {
         host.cnm(&format!("network create {options} --subnet {subnet} --aux-address a=10.7.1.2,z=10.7.1.254 n"));
         let shown = &host.cnm_json("inspect n")[0]["IPAM"]["Config"][0];
@@ -198,7 +198,7 @@ pub(super) fn labels() {
     assert_eq!(host.cnm("ls --filter label=team=shop --format {{.Name}}"), "n\n", "nothing has changed");
 }
 
-/// The scope follows from the driver. Another one is an error.
+/// The scope follows from the driver. Any other scope is an error.
 pub(super) fn scope() {
     let host = TestHost::new();
     let _outside = host.outside();

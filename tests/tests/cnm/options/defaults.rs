@@ -21,7 +21,7 @@ fn a_network_gets_only_the_defaults_that_it_can_have() {
         ("no_default_route", "true", &["--ipam-driver dhcp"]),
         ("metric", "7", &["--ipam-driver static"]),
     ] {
-        // The name has no quotes.
+        // The option's name is written without TOML quotes.
         host.write_file(FILE, format!("default-network-opts.bridge.{name} = \"{value}\"\n"));
         let cases = others.iter().map(|options| (*options, json!(null)));
         for (options, expected) in cases.chain([("", json!(value))]) {

@@ -29,7 +29,7 @@ pub(super) fn routes() {
     }
 }
 
-/// Others see this address of the host.
+/// Other machines see the configured host address as the source of the containers' packets.
 pub(super) fn outbound_address() {
     for names in
         [["com.docker.network.host_ipv4", "com.docker.network.host_ipv6"], ["outbound_addr4", "outbound_addr6"]]
@@ -104,7 +104,7 @@ pub(super) fn gateway_mode() {
     }
 }
 
-/// Ports for which the user names no address are published at this one.
+/// Ports without an explicit host address are published at the network's default address.
 pub(super) fn host_binding() {
     let host = TestHost::new();
     let outside = host.outside();
@@ -123,7 +123,7 @@ pub(super) fn host_binding() {
     assert!(outside.query_tcp("198.51.100.1:8081").is_some(), "the user has named all addresses");
 }
 
-/// Machines behind these interfaces reach published ports at the container's own address, and no others.
+/// Machines behind a trusted interface can use the container's own address, but only for its published ports.
 pub(super) fn trusted_interfaces() {
     let host = TestHost::new();
     let outside = host.outside();
@@ -154,7 +154,7 @@ pub(super) fn interface_prefix() {
     assert!(has_link(&one, "net0") && has_link(&one, "eth0"));
 }
 
-/// `mode` is that of macvlan interfaces. For bridges, `unmanaged` means one that exists.
+/// The option `mode` sets the macvlan mode. For a bridge, the mode `unmanaged` selects an existing bridge.
 pub(super) fn macvlan() {
     let host = TestHost::new();
     let outside = host.outside();
@@ -214,7 +214,7 @@ pub(super) fn limits() {
     }
 }
 
-/// What they do between hosts is tested with `overlay-agent`. Here, the plugins get them.
+/// Checks that the plugins get the overlay's options. Their effect between hosts is tested with `overlay-agent`.
 pub(super) fn overlay() {
     let host = TestHost::new();
     let _outside = host.outside();

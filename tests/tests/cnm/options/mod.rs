@@ -1,8 +1,8 @@
 //! Every option of `docker network create` and `connect`, of `podman network create` and `connect`, and of their
 //! network drivers.
 //!
-//! Each works, which a function here shows by its effect, or docs/reference/network-options.md says why not. The
-//! directory `names` has the lists of options of the programs and their drivers.
+//! For each option, either a function here tests its effect, or docs/reference/network-options.md says why cnm refuses
+//! it. The directory `names` has the lists of options of the programs and their drivers.
 
 mod connect;
 mod create;
@@ -17,19 +17,19 @@ use cnm_tests::Feature;
 
 use crate::test_host::TestHost;
 
-/// What an option does here.
+/// How cnm treats an option of Docker or podman.
 enum Here {
-    /// It works: the function uses it and looks at the effect.
+    /// The option works. The function uses it and checks its effect.
     Works(fn()),
-    /// It works on a kernel with this feature.
+    /// The option works on a kernel with this feature.
     WorksWith(Feature, fn()),
-    /// This command is an error. The rest of the sentence in the documentation says what to do instead.
+    /// cnm refuses `command`. `instead` is the part of the documentation that says what to do instead.
     Refused { command: &'static str, instead: &'static str },
 }
 
 use Here::{Refused, Works, WorksWith};
 
-/// A case with the names of its options. Those of drivers (`-o`) have no dashes.
+/// A case with the names of its options. Driver options (`-o`) have no dashes.
 type Case = (&'static [&'static str], Here);
 
 const CREATE: &[Case] = &[

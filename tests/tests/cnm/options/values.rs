@@ -70,7 +70,7 @@ fn a_bridge_or_vrf_that_must_exist_is_reported() {
 fn the_largest_packet_passes_the_smallest_burst() {
     let host = TestHost::new();
     let one = host.sandbox("one");
-    // The traffic of one second is less than a packet with the first rate.
+    // At the first rate, one second of traffic is less than one packet.
     for options in
         ["-o ingressRate=10k", "-o ingressRate=10M -o ingressBurst=12164", "-o ingressRate=10G -o ingressBurst=32144"]
     {

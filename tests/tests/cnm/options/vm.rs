@@ -38,7 +38,7 @@ pub(super) fn vlan() {
     one.assert_cannot_reach("10.7.0.9");
 }
 
-/// The containers use the routes of the VRF, so the way out must be in it, too.
+/// The containers use the routes of the VRF, so the uplink must be in the VRF, too.
 pub(super) fn vrf() {
     let host = TestHost::new();
     let outside = host.outside();

@@ -1,4 +1,4 @@
-//! Tables that block the host's own packets hold for containers, too.
+//! Kill switches: a table that blocks the host's own packets also applies to containers.
 
 use cnm_tests::{OUTSIDE, Watcher, eventually};
 use serde_json::json;
@@ -13,7 +13,7 @@ const OUTPUTS: [&str; 2] = [
     "add chain inet filter output { type filter hook output priority 0 ; oifname lo accept ; counter reject ; }",
 ];
 
-/// A host with the network `web`.
+/// Creates a host with the network `web`.
 fn host_with_network() -> TestHost {
     let host = TestHost::new();
     host.cnm("network create --subnet 10.80.0.0/24 --subnet fd00:80::/64 web");
@@ -45,7 +45,7 @@ fn containers_stay_inside_until_the_administrator_follows_the_advice() {
         assert!(host.cnm_error("check web one").contains("also blocks packets of the host"), "{output}");
 
         follow_advice(&host, "web");
-        // Without it, the host finds no neighbours.
+        // Without ICMPv6, the host's neighbour discovery fails.
         host.run("nft insert rule inet filter output meta l4proto ipv6-icmp accept");
         OUTSIDE.iter().for_each(|to| container.assert_reaches(to));
         assert!(outside.query_tcp((PUBLISHED, 8080)).is_some(), "{output}");
@@ -106,7 +106,7 @@ fn the_advice_for_ptp_works() {
     host.cnm("status web");
 }
 
-/// Released versions have added their rules to such tables, too.
+/// Earlier releases added their accept rules to kill switch tables, too.
 #[test]
 fn upgrade_deletes_the_accept_rules() {
     let host = host_with_network();

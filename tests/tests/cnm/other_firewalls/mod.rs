@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::repair::{NEW_FIREWALL, connect};
 use crate::test_host::TestHost;
 
-/// The host's settings.
+/// The file with the host's firewall settings.
 const SETTINGS: &str = "/etc/cni/cnm-firewall.json";
 /// The file of the network `web`.
 const NETWORK: &str = "/run/conf/web.conflist";
@@ -34,7 +34,7 @@ struct Site {
 }
 
 impl Site {
-    /// `plugin` has keys of the plugin `firewall`.
+    /// Creates a site with this firewall. `plugin` has keys for the plugin `firewall`.
     fn new(firewall: Firewall, mut plugin: Value) -> Self {
         let host = TestHost::new();
         if firewall == Firewall::Legacy {
@@ -51,14 +51,14 @@ impl Site {
         Self { firewall, outside, host }
     }
 
-    /// Each firewall with each backend that writes other rules to it.
+    /// Returns a site for each combination of firewall and backend that leads to different rules.
     fn all() -> impl Iterator<Item = Self> {
         use Firewall::*;
         let all = [(Iptables, ""), (Iptables, "iptables"), (Legacy, ""), (Legacy, "iptables"), (Nftables, "")];
         all.into_iter().map(|(firewall, backend)| Self::new(firewall, json!({"backend": backend})))
     }
 
-    /// The sites on which ufw can run.
+    /// Returns the sites on which ufw can run.
     fn with_iptables() -> impl Iterator<Item = Self> {
         Self::all().take(4)
     }

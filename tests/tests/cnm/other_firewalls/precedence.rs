@@ -1,4 +1,4 @@
-//! The explicit rules of other firewalls decide before the accept rules of cnm.
+//! Explicit rules of other firewalls take precedence over cnm's accept rules.
 
 use cnm_tests::{OUTSIDE, UPLINK, Watcher, eventually};
 use serde_json::json;
@@ -108,7 +108,7 @@ fn a_refusal_at_the_top_of_iptables_keeps_the_ports_closed() {
     }
 }
 
-/// nft adds a hidden condition to them.
+/// nft adds an implicit match to a `reject with …` rule.
 #[test]
 fn rejections_with_a_certain_response_are_the_default_but_that_of_a_family_is_not() {
     let site = Site::new(Firewall::Nftables, json!({}));
@@ -157,7 +157,7 @@ fn status_and_upgrade_name_the_ports_that_are_open_against_a_default_of_drop() {
     }
 }
 
-/// Needs the binaries of a release.
+/// These tests need the binaries of earlier releases.
 mod released {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
@@ -193,7 +193,7 @@ mod released {
             server.set_nonblocking(true).unwrap();
             eventually("the connection goes on", || server.read(&mut [0]).map_err(|error| error.to_string()));
 
-            // nft lists the rules of iptables in its own words. The backend iptables needs their comments.
+            // nft lists iptables rules in its own syntax, but the iptables backend needs their comments.
             if site.firewall != Firewall::Legacy && !saved.contains("CNM-FORWARD") {
                 site.host.write_file("/run/saved.nft", format!("flush ruleset\n{saved}"));
                 site.host.run("nft -f /run/saved.nft");

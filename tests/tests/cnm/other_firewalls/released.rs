@@ -1,4 +1,4 @@
-//! An upgrade opens no port, and closes none in silence. Needs the binaries of releases.
+//! An upgrade opens no port, and reports every port that it closes. These tests need the binaries of releases.
 
 use cnm_tests::{EchoServer, OUTSIDE, Plugins, Sandbox};
 use serde_json::json;
@@ -56,7 +56,7 @@ fn a_host_with_an_allow_list_is_told_which_ports_close() {
     }
 }
 
-/// The overlay of Kubernetes gets the key with the upgrade.
+/// The overlay of Kubernetes gets `acceptPublishedPorts` with the upgrade.
 #[test]
 fn an_allow_list_holds_in_a_network_whose_key_is_true() {
     for mode in [None, Some("nat")] {

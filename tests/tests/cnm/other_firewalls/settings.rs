@@ -154,7 +154,7 @@ fn ufw_decides_unless_a_setting_says_otherwise() {
     }
 }
 
-/// The policy is Docker's, and stays.
+/// The chain's drop policy was set by Docker, so it stays when ufw is disabled.
 #[test]
 fn the_watcher_follows_ufw_when_it_is_enabled_and_disabled() {
     let site = Site::new(Firewall::Iptables, json!({}));

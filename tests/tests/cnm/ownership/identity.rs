@@ -1,4 +1,4 @@
-//! A path is no identity.
+//! The path of a network namespace does not identify a container: it can be invisible, or be reused.
 
 use cnm_tests::{Plugins, Running, Sandbox, Watcher};
 
@@ -90,10 +90,11 @@ fn a_container_that_has_moved_its_interface_keeps_its_port() {
     assert_ne!(host.ruleset().mentions("8080"), Vec::<String>::new());
 }
 
-/// A host without a battery for its clock boots with a time before that of its files.
+/// A host without a clock battery boots with a time that is earlier than its files' timestamps.
 #[test]
 fn addresses_are_free_after_a_boot_with_a_clock_that_is_behind() {
-    // Whether a program changes the directory before the first call, and whether the new id is that of another boot.
+    // Whether a program changes the directory before the first call, and whether the new boot id comes from a real
+    // reboot.
     for (is_touched, is_rebooted) in [(false, true), (true, true), (false, false)] {
         let host = TestHost::new();
         add_web(&host);
@@ -106,7 +107,7 @@ fn addresses_are_free_after_a_boot_with_a_clock_that_is_behind() {
 
         host.write_file("/run/boot_id", "11111111-2222-3333-4444-555555555555\n");
         host.run("mount --bind /run/boot_id /proc/sys/kernel/random/boot_id");
-        // LXC shows another id than the containers in it see, with the same clocks.
+        // Under LXC, the host and its containers see different boot ids, but the same clocks.
         let clock = if is_rebooted { "unshare --time --fork --boottime 2000" } else { "" };
         let variables = format!("NETCONFPATH=/run/conf CNI_PATH={}", host.plugins().directory());
         let connected =
@@ -179,12 +180,12 @@ fn a_macvlan_of_the_reference_plugins_is_found_without_its_path() {
 
     host.cnm("prune --force");
     assert_eq!(host.reserved_addresses("lan").len(), 1);
-    // It may be the link of a successor with the same addresses.
+    // The link stays, because it may belong to a later container with the same addresses.
     host.cnm("network rm --force lan");
     assert_eq!(unnamed.links().len(), 2);
 }
 
-/// Like after a reboot.
+/// After a reboot, a new container can have the names of a dead container.
 #[test]
 fn another_container_with_the_names_of_a_dead_one_is_left_alone() {
     for command in ["prune --force", "disconnect lan web", "network rm --force lan"] {

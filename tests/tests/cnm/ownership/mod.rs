@@ -1,4 +1,5 @@
-//! Repair, `prune`, `rm`, `upgrade` and `status` change only what cnm has created, and find containers by the kernel.
+//! Repair, `prune`, `rm`, `upgrade` and `status` change only what cnm has created, and find containers through the
+//! kernel's state.
 
 mod handed_over;
 mod identity;
@@ -38,7 +39,7 @@ fn wait_for_port(outside: &Sandbox) {
     eventually("the port is published", || outside.query_tcp((PUBLISHED, 8080)).ok_or("no answer".into()));
 }
 
-/// The states in the output of `cnm repair --json`.
+/// Returns the states in the output of `cnm repair --json`.
 fn states(result: &Value) -> Vec<&str> {
     result.as_array().unwrap().iter().map(|one| one["state"].as_str().unwrap()).collect()
 }

@@ -84,7 +84,8 @@ fn containers_of_replaced_plugins_are_repaired_if_no_other_copy_is_left() {
     cnm_with(&host, "/run/elsewhere", &format!("connect web one {PORT}"));
     cnm_with(&host, "/run/elsewhere", "connect lan one");
 
-    // What `cnm install` leaves. A runtime that calls the reference plugins after that has another directory.
+    // Create the backup that `cnm install` leaves. A runtime that calls the reference plugins after that has another
+    // directory.
     host.run("cp -r /run/elsewhere/. /run/opt/replaced-by-cnm");
     host.run(&format!("cp -rs {}/. /run/opt", host.plugins().directory()));
     cnm_with(&host, "/run/elsewhere", "connect web later");
@@ -129,7 +130,7 @@ fn the_ipam_plugin_of_another_project_gets_only_add_and_del() {
     }
     assert_eq!(host.plugin_calls(), ["00-whereabouts-ADD", "01-whereabouts-DEL"]);
 
-    // The driver of another project would pass CHECK on.
+    // The driver of another project would pass CHECK on to the IPAM plugin.
     host.add_fake_plugin("other");
     host.add_network("net", "1.0.0", serde_json::json!([{"type": "other", "ipam": {"type": "whereabouts"}}]));
     host.cnm("connect net one");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-/// A host with the sandboxes `web` and `db` in the network `net`. Then `db` was deleted.
+/// Creates a host with the sandboxes `web` and `db` in the network `net`. Then `db` was deleted.
 fn host_with_deleted_sandbox(version: &str) -> (TestHost, cnm_tests::Sandbox) {
     let host = TestHost::new();
     let (web, db) = (host.sandbox("web"), host.sandbox("db"));

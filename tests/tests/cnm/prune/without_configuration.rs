@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
-/// The names of the host's links, without `lo`.
+/// Returns the names of the host's links, without `lo`.
 fn links(host: &TestHost) -> Vec<String> {
     host.links().into_iter().map(|link| link.name.clone()).filter(|name| name != "lo").collect()
 }

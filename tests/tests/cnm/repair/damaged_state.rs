@@ -5,7 +5,7 @@ use cnm_tests::{Conf, Sandbox};
 use crate::repair::connect;
 use crate::test_host::{TestHost, has_link};
 
-/// Two containers with everything that has files: addresses, names, changed settings and saved results.
+/// Connects two containers that have every kind of state file: addresses, DNS names, tuning values and saved results.
 fn two_containers(host: &TestHost) -> [Sandbox; 2] {
     host.cnm("network create --subnet 10.80.0.0/24 web");
     let conflist = host.read_file("/run/conf/zz-web.conflist").unwrap();
@@ -45,7 +45,7 @@ fn del_succeeds_on_a_full_disk() {
     let containers = two_containers(&host);
     for container in &containers {
         for directory in ["/run", "/var/lib/cni"] {
-            // Each is a tmpfs of this host.
+            // Each directory is a tmpfs of this test host, so filling it does not affect the machine.
             host.run(&format!("mount -o remount,size=4m {directory}"));
             let filled = host
                 .try_run(&format!("dd if=/dev/zero of={directory}/full bs=4k count=2000 oflag=append conv=notrunc"));

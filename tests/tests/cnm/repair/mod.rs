@@ -26,14 +26,14 @@ pub(crate) fn connect(host: &TestHost, name: &str, port: u16) -> Sandbox {
     sandbox
 }
 
-/// The state of each connection after `cnm repair --json`, sorted by sandbox.
+/// Returns the state of each connection after `cnm repair --json`, sorted by sandbox.
 fn states(result: &Value) -> Vec<&str> {
     let mut all: Vec<_> = result.as_array().unwrap().iter().collect();
     all.sort_by_key(|one| one["sandbox"].to_string());
     all.into_iter().map(|one| one["state"].as_str().unwrap()).collect()
 }
 
-/// The published ports answer, the containers reach each other and the outside, and CHECK finds nothing.
+/// Checks that the published ports answer, the containers reach each other and the outside, and CHECK finds nothing.
 pub(crate) fn assert_works(what: &str, host: &TestHost, outside: &Sandbox, containers: &[Sandbox; 2]) {
     for container in containers {
         let checked = host.run_cnm(&format!("check web {}", container.name()));
@@ -205,7 +205,7 @@ fn overlays_and_macvlan_networks_are_restored() {
     assert_eq!(links, ["lo", "uplink"]);
 }
 
-/// Runtimes do not wait for a repair. This one is between two plugins for longer than the repair takes.
+/// Runtimes do not wait for a repair. Here, the runtime pauses between two plugins for longer than the repair takes.
 #[test]
 fn a_port_ends_with_its_endpoint_if_it_is_restored_during_the_del_of_a_runtime() {
     let host = TestHost::new();
@@ -229,7 +229,7 @@ fn a_port_ends_with_its_endpoint_if_it_is_restored_during_the_del_of_a_runtime()
         (conf["name"], conf["cniVersion"], conf["prevResult"]) =
             (json!("web"), json!("1.0.0"), saved["result"].clone());
         if kind == "bridge" {
-            // The plugin waits for its configuration: until the port is back.
+            // Delay the plugin's configuration until the repair has restored the port.
             let wait = format!("touch /run/paused; until nft list ruleset | grep -qw {port}; do sleep 0.1; done");
             script.push_str(&format!("({wait}; echo '{conf}') | $CNI_PATH/{kind}\n"));
         } else {

@@ -1,4 +1,4 @@
-//! Rules of cnm that come back from a saved file.
+//! cnm's rules when they are restored from a saved ruleset, as by `nftables.service`.
 
 use cnm_tests::{Conf, Firewalld, OUTSIDE, Plugins, Sandbox, UPLINK, Watcher, eventually};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn add_network(host: &TestHost, name: &str, backend: &str, keys: Value) {
     host.add_network(name, "1.0.0", json!([bridge, portmap, {"type": "firewall", "backend": backend}]));
 }
 
-/// A host whose firewalls drop by default, with the network `web`, and a machine outside.
+/// Creates a host whose firewalls drop by default, with the network `web`, and a machine outside.
 fn new_host(backend: &str) -> (TestHost, Sandbox) {
     let host = TestHost::new();
     let outside = host.outside();
@@ -39,7 +39,8 @@ fn load(host: &TestHost) {
     host.run("iptables-restore /run/rules.v4");
 }
 
-/// Saves the rules, removes the container `old`, and loads them on a host that has nothing else, as after a reboot.
+/// Saves the rules, removes the container `old`, and loads the rules on a host that has nothing else, as after a
+/// reboot.
 fn reboot(host: &TestHost, network: &str) {
     save(host);
     host.cnm(&format!("disconnect {network} old"));
@@ -73,7 +74,7 @@ fn a_new_container_gets_the_port_of_one_in_the_file() {
     }
 }
 
-/// It gets the address of the old one.
+/// The new container gets the old container's address, to which the saved rules forward the port.
 #[test]
 fn a_port_in_the_file_does_not_lead_to_a_new_container() {
     for backend in ["nftables", "iptables"] {
@@ -194,7 +195,7 @@ fn a_file_does_not_open_what_the_configuration_has_closed_since() {
     }
 }
 
-/// Multus calls its delegate with the name of that network.
+/// Multus calls its delegate with the name of the delegate's network.
 #[test]
 fn ports_stay_if_the_driver_was_called_with_another_name_of_the_network() {
     for backend in ["nftables", "iptables"] {
@@ -217,7 +218,7 @@ fn the_ports_of_another_projects_containers_stay() {
         host.run(&format!("cp {} /run/plugins", Plugins::reference().program("bridge").display()));
         let foreign = connect(&host, "foreign", 8080);
         host.run("rm /run/plugins/bridge");
-        // Another runtime has saved it elsewhere.
+        // Simulate another runtime that has saved the container's result elsewhere.
         host.run("rm -r /var/lib/cni/results");
         save(&host);
         load(&host);
@@ -232,7 +233,7 @@ fn the_ports_of_another_projects_containers_stay() {
     }
 }
 
-/// The file says that firewalld has the subnet.
+/// The saved ruleset wrongly records that firewalld already has the subnet.
 #[test]
 fn firewalld_gets_the_subnet_again() {
     let host = TestHost::new();
@@ -248,7 +249,7 @@ fn firewalld_gets_the_subnet_again() {
     assert_eq!(host.run("firewall-cmd --zone=trusted --list-sources").trim(), "10.80.0.0/24");
 }
 
-/// Needs the binaries of releases.
+/// These tests need the binaries of earlier releases.
 mod released {
     use super::*;
 

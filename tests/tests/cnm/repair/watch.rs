@@ -33,7 +33,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
     let containers = two_containers(&host);
     let _servers = containers.each_ref().map(|container| container.echo_on(80));
     let port = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
-    // What has happened before the start is found, too.
+    // The watcher also finds damage that happened before it started.
     host.run("nft flush ruleset");
     let watcher = Watcher::start(&host, "/run/conf");
     watcher.wait_for("repaired 2 connections in web: ");
@@ -103,7 +103,7 @@ fn a_failure_is_logged_once_and_tried_again() {
     watcher.process.signal(Signal::SIGCONT);
     watcher.wait_for("cannot repair one (eth0) in network web, trying again: ");
     watcher.wait_for("cannot repair two (eth0) in network web, trying again: ");
-    // The other plugins are not kept from their work.
+    // One plugin's failure does not keep the other plugins from repairing.
     host.run("nft flush ruleset");
     eventually("the ports are published", || host.ruleset().mentions("8081").pop().ok_or_else(String::new));
 
@@ -123,7 +123,7 @@ fn a_failure_is_logged_once_and_tried_again() {
 fn a_sample_that_cannot_be_repaired_leads_to_the_other_containers() {
     let host = TestHost::new();
     let _outside = host.outside();
-    // The container with a published port is the sample of the network.
+    // The watcher checks one sample container of each network, here the container with a published port.
     host.cnm("network create --subnet 10.80.0.0/24 web");
     let sample = connect(&host, "one", 8080);
     let _plain = host.sandbox("plain");
@@ -213,12 +213,12 @@ fn events_that_need_no_repair_are_checked_less_and_less() {
     let checks =
         count_checks("nft add table inet t$i; nft add chain inet t$i f '{ type filter hook forward priority 0; }'");
     assert!((1..=10).contains(&checks), "{checks}");
-    // Another kind of event does not wait.
+    // Another kind of event is not delayed by the backoff.
     host.run("ip link delete br-net");
     watcher.wait_for("repaired 1 connection");
 }
 
-/// They wait for timeouts.
+/// These tests are slow, because they wait for timeouts.
 mod slow {
     use super::*;
 
@@ -315,7 +315,7 @@ fn the_host_joins_and_leaves_the_overlays_of_podman() {
     host.run(&format!("install -D /etc/containers/shop.json {FILE}"));
     wait_for_link(true);
 
-    // podman does not know this container, so it removes the network under it.
+    // podman does not know this container, so it removes the network while the container is connected.
     host.cnm("sandbox create one");
     host.cnm("connect shop one");
     host.run(&format!("rm {FILE}"));

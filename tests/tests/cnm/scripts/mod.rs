@@ -91,7 +91,7 @@ fn run_commands(host: &Host) -> Vec<Value> {
     outputs
 }
 
-/// Runs a line of `commands.txt`. Returns it with its exit status, and what counts of its output.
+/// Runs a line of `commands.txt`. Returns the line, its exit status, and the part of its output that is compared.
 fn run(host: &Host, line: &str) -> Value {
     let plugins = format!("CNI_PATH={}", host.plugins().directory());
     let script = line.trim_start_matches(['?', '+']);
@@ -111,7 +111,7 @@ fn run(host: &Host, line: &str) -> Value {
     json!({"command": line, "status": finished.status.code(), "stdout": stdout})
 }
 
-/// Lists where `new` is not `old` with more keys in its objects.
+/// Lists the differences between `old` and `new`. Additional keys in the objects of `new` are allowed.
 fn compare(path: &str, old: &Value, new: &Value, differences: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {

@@ -10,7 +10,7 @@ fn del_releases_the_lease_of_a_killed_add(part: usize) {
     let host = Host::new();
     let lan = Lan::new(&host);
     let server = dnsmasq(&lan, &[]);
-    // The process with the leases runs during the whole test.
+    // This container keeps the DHCP daemon running during the whole test.
     let (one, _) = host.attach(&network(), "one");
     host.prepare_network(&network());
     let sandbox = host.sandbox("two");
@@ -24,6 +24,6 @@ fn del_releases_the_lease_of_a_killed_add(part: usize) {
         });
     });
     drop(one);
-    // Before the host, which is in `test`.
+    // Stop the server before the host, which `test` owns.
     drop(server);
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{Site, network};
 
-/// The ids of the processes that renew the leases.
+/// Returns the ids of the processes that renew the leases.
 fn daemons(host: &Host) -> Vec<i32> {
     host.processes().into_iter().filter(|(_, line)| line.contains("dhcp daemon")).map(|(id, _)| id).collect()
 }
@@ -27,7 +27,7 @@ fn kill_daemon(host: &Host) {
     eventually("the process still runs", || if daemons(host).is_empty() { Ok(()) } else { Err(String::new()) });
 }
 
-/// The server of busybox, with further lines of its configuration. It gives the address 10.1.2.150.
+/// Starts busybox's DHCP server with additional configuration lines. It assigns the address 10.1.2.150.
 fn udhcpd(lan: &Lan, more: &str) -> Running {
     let conf = "start 10.1.2.150\nend 10.1.2.150\ninterface eth0\nlease_file /run/udhcpd.leases\npidfile /run/udhcpd.pid\n\
                 option subnet 255.255.255.0\noption router 10.1.2.1\n";
@@ -77,7 +77,7 @@ fn leases_are_released_after_a_restart() {
     let network = network().version("1.1.0");
     let (one, result) = site.host.attach(&network, "one");
     kill_daemon(&site.host);
-    // The next call starts another process, which knows the lease.
+    // The next call starts another daemon, which knows the lease.
     site.host.check(&network.clone().prev_result(&result), &one).succeeds_silently();
     kill_daemon(&site.host);
     site.host.del(&network, &one).succeeds_silently();
@@ -116,7 +116,7 @@ fn gc_and_del_release_the_leases_of_deleted_containers() {
     one.delete();
     call.run().succeeds_silently();
     wait_for_leases(&site, 1);
-    // Without a DEL, the process notices that the container has ended.
+    // Without a DEL, the daemon notices that the container has ended.
     two.delete();
     wait_for_leases(&site, 0);
     eventually("the process does not end without leases", || {

@@ -14,7 +14,7 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 fn classless_routes_are_requested_and_read_from_overloaded_fields() {
     let routes: String = (1..=14).map(|number| format!("10.20.{number}.0/24,10.1.2.20,")).collect();
     let routes = format!("--dhcp-option=121,{routes}0.0.0.0/0,10.1.2.1");
-    // With it, the routes do not fit into the field for options.
+    // This filler makes the routes overflow the options field.
     let filler = format!("--dhcp-option-force=224,{}", "x".repeat(220));
     let site = Site::new(&[&routes, &filler, "--log-dhcp", "--log-facility=/run/dnsmasq.log"]);
 

@@ -1,4 +1,4 @@
-//! Leases that the daemon of a release has got.
+//! Leases that an earlier release's daemon has acquired.
 
 use cnm_tests::Plugins;
 

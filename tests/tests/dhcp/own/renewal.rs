@@ -170,7 +170,7 @@ fn a_refused_client_pauses() {
     site.server.change(|server| server.refuses_all = true);
     let _daemon = site.start_daemon("", "-resendtimeout 5s");
     site.host.add(&network(), &site.host.sandbox("one")).fails_with(999, &["has refused the address"]);
-    // After 0, 1 and 3 seconds.
+    // The client backs off: it sends DHCPDISCOVER after 0, 1 and 3 seconds.
     assert!(site.server.received(DISCOVER).len() <= 3);
 }
 
@@ -179,7 +179,7 @@ fn a_renamed_port_of_a_bridge_keeps_its_lease() {
     let site = Scripted::new();
     let (one, _) = site.attach("one");
     let mac = site.server.received(DISCOVER)[0].mac.clone();
-    // As KubeVirt does it.
+    // Rename the interface and make it a bridge port, as KubeVirt does.
     one.ip_batch(&[
         "link set eth0 down",
         "addr flush dev eth0",

@@ -36,7 +36,7 @@ impl Scripted {
         self.host.call("REPAIR", &conf.clone().with("cnm.dev/host-only", true), sandbox).run()
     }
 
-    /// The command line of `cnm` with these arguments.
+    /// Returns the command line of `cnm` with these arguments.
     pub(super) fn cnm_line(&self, arguments: &str) -> String {
         let directory = self.host.plugins().directory();
         format!("env NETCONFPATH={NETWORKS} CNI_PATH={directory} {directory}/cnm {arguments}")
@@ -59,7 +59,7 @@ impl Scripted {
         daemon
     }
 
-    /// The path of the only lease file.
+    /// Returns the path of the only lease file.
     pub(super) fn lease_file(&self) -> String {
         let mut names = self.host.list_directory(LEASES);
         names.retain(|name| !name.ends_with(".new"));

@@ -31,7 +31,7 @@ fn a_damaged_file_is_named_and_its_lease_is_requested_again() {
     site.server.change(|server| server.is_silent = false);
     site.wait_until_intact(&conf, &one);
 
-    // `cnm repair` waits.
+    // Unlike the watcher, `cnm repair` waits for the server.
     kill_daemon(&site.host);
     site.host.write_file(&file, "{\"network\":");
     one.run("ip link set eth0 down");
@@ -57,7 +57,7 @@ fn the_check_of_the_watcher_starts_a_killed_daemon() {
 #[test]
 fn check_and_del_do_not_wait_for_an_exchange() {
     let site = Scripted::new();
-    // Longer than a plugin waits for the daemon.
+    // The daemon's timeout is longer than a plugin waits for the daemon.
     let _daemon = site.start_daemon("", "-timeout 10m");
     let (one, conf) = site.attach("one");
     site.server.change(|server| server.is_silent = true);

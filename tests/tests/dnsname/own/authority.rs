@@ -8,7 +8,7 @@ use simple_dns::TYPE;
 use super::forwarding::{HOST_SERVER, host_with_server};
 use super::{Container, Network};
 
-/// The first IPv4 address of a container.
+/// Returns the first IPv4 address of a container.
 fn address(container: &Container) -> String {
     container.addresses()[0].to_string()
 }
@@ -24,7 +24,7 @@ fn an_alias_with_a_dot_hides_only_its_addresses() {
         ("mail.example.com", TYPE::MX, "mx.example"),
         ("mail", TYPE::MX, ""),
         ("mail.dns.podman", TYPE::MX, ""),
-        // The upstream server does not know the name, but it exists.
+        // The upstream server does not know the name, but it exists as a container's alias.
         ("nxdomain.example.com", TYPE::MX, ""),
         ("nxdomain.example.org", TYPE::MX, "NameError"),
         ("other.dns.podman", TYPE::A, "NameError"),
@@ -86,7 +86,7 @@ fn the_configuration_says_whether_a_network_is_internal() {
         (bridge("stated", 3).routes(&["0.0.0.0/0"]), Some(true), "ServerFailure"),
         (on_lan("office", 4).routes(&["192.168.7.0/24"]), None, HOST_SERVER),
         (on_lan("stated-open", 5), Some(false), HOST_SERVER),
-        // As `cnm network create --internal -o parent=lan` of 0.1.0 has written it.
+        // The configuration that `cnm network create --internal -o parent=lan` wrote in 0.1.0.
         (on_lan("earlier", 6), None, "ServerFailure"),
         (on_lan("host-access", 7).with("hostAccess", true).with("hostAddress", "10.1.7.1"), None, "ServerFailure"),
     ];

@@ -15,13 +15,13 @@ tests_in_parts!(
 fn kill_test() -> KillTest {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let (sandbox, attached) = host.attach(&web.bridge, "one");
-    // As container runtimes do. Otherwise the resolver does it, and it stays.
+    // Bring `lo` up, as container runtimes do. Otherwise the resolver would bring it up, and the change would remain.
     sandbox.run("ip link set lo up");
     KillTest::chained(host, web.dns, sandbox, &attached)
 }
 
-/// The state is that before the test, and no resolver runs. It may have been starting, and ends when it finds no
-/// container.
+/// Checks that the state is as before the test, and that no resolver runs. A resolver that was just starting exits when
+/// it finds no container.
 fn compare(test: &KillTest) -> Result<(), String> {
     eventually("the resolver ends", || {
         let running = servers(test.host());

@@ -1,4 +1,4 @@
-//! Which upstream servers are asked, and from where.
+//! Which upstream servers the resolver queries, and from which network namespace.
 
 use cnm_tests::dns_messages::{Transport, UpstreamServer, assert_response, describe, exchange, query};
 use cnm_tests::{Conf, Host};
@@ -12,7 +12,7 @@ use super::{Network, RESOLVER, ip};
 pub(super) const HOST_SERVER: &str = "127.0.0.53";
 const SECOND_SERVER: &str = "127.0.0.54";
 
-/// A host whose `/etc/resolv.conf` names a server that only the host reaches.
+/// Creates a host whose `/etc/resolv.conf` names a server that only the host reaches.
 pub(super) fn host_with_server() -> (Host, UpstreamServer) {
     let host = Host::new();
     use_resolver(&host, HOST_SERVER);
@@ -24,7 +24,7 @@ fn set_host_servers(host: &Host, servers: &[&str]) {
     host.write_file("/run/resolv.conf", servers.iter().map(|ip| format!("nameserver {ip}\n")).collect::<String>());
 }
 
-/// A macvlan network with the subnet 10.1.1.0/24 and an upstream server of its own.
+/// Returns a macvlan network with the subnet 10.1.1.0/24 and an upstream server of its own.
 fn macvlan_with_server(host: &Host, server: &str) -> Network {
     host.run("ip link add lan type veth peer name lan-peer");
     host.ip_batch(&["link set lan up", "link set lan-peer up"]);

@@ -1,5 +1,5 @@
-//! Queries that arrive at the host's address in a network: those of the host, and of containers without sockets in
-//! their sandbox.
+//! DNS queries to a network's gateway address, from the host and from containers that have no resolver sockets in their
+//! sandbox.
 
 mod released;
 
@@ -18,7 +18,7 @@ const TABLE: &str = "inet cnm-gateway-dns";
 /// What the DNS server of the host answers for `db.consul`.
 const CONSUL: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 53));
 
-/// Connects a container whose queries leave the sandbox, like those of a virtual machine of Kata Containers.
+/// Connects a container whose queries leave the sandbox, as with a virtual machine of Kata Containers.
 fn attach_like_kata(host: &Host, network: &Network, name: &str) -> Container {
     let container = network.attach(host, name, &[]);
     container.sandbox.run("nft flush ruleset");
@@ -58,7 +58,7 @@ impl SilentUpstream {
         Self(socket)
     }
 
-    /// The first labels of the queries that arrive until there is a pause.
+    /// Returns the first labels of the queries that arrive until there is a pause.
     fn receive(&self) -> Vec<String> {
         let mut buffer = [0; 512];
         let next = || {
@@ -197,7 +197,7 @@ fn each_container_has_its_own_limits() {
     let response = dns_messages::exchange(&calm.sandbox, gateway, dns_messages::Transport::Tcp, &query("calm"));
     assert_eq!(dns_messages::describe(&response.expect("a response")), "10.1.1.3");
 
-    // In batches that fit into the buffer of the resolver's socket.
+    // Send the queries in batches that fit into the buffer of the resolver's socket.
     let socket = busy.sandbox.enter(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
     for batch in 0..12 {
         for number in 0..100 {

@@ -35,7 +35,7 @@ fn exhaust_limits(sandbox: &Sandbox, server: IpAddr) -> Vec<TcpStream> {
     panic!("10,000 queries were forwarded");
 }
 
-/// The second network has no sockets in its sandboxes, so its containers share those of the gateway.
+/// The second network has no sockets in its sandboxes, so its containers share the gateway's sockets.
 #[test]
 fn limits_count_for_each_container() {
     let (host, _server) = host_with_server();
@@ -68,7 +68,7 @@ fn a_message_with_thousands_of_questions_is_rejected_and_not_forwarded() {
     assert_eq!((describe(&response).as_str(), server.clients()), ("FormatError", Vec::new()));
 }
 
-/// Linux chooses the inodes, so the test writes that of the new namespace into the file of the deleted one.
+/// A test cannot make Linux reuse an inode, so it writes the new namespace's inode into the deleted namespace's file.
 #[test]
 fn a_namespace_with_the_inode_and_the_path_of_a_deleted_one_inherits_nothing() {
     for restarts in [false, true] {

@@ -25,12 +25,12 @@ const DIRECTORY: &str = "/run/cnm-dns/networks";
 struct Network {
     bridge: Conf,
     dns: Conf,
-    /// The addresses of the host, where containers can ask, too.
+    /// The host's addresses in the network, which also answer the containers' DNS queries.
     servers: [IpAddr; 2],
 }
 
 impl Network {
-    /// A network with the subnets 10.1.`number`.0/24 and fd00:1:`number`::/64.
+    /// Creates a network with the subnets 10.1.`number`.0/24 and fd00:1:`number`::/64.
     fn new(name: &str, number: u8) -> Self {
         let subnets = [format!("10.1.{number}.0/24"), format!("fd00:1:{number}::/64")];
         let bridge = Conf::bridge(name).version("1.1.0").with("isDefaultGateway", true);
@@ -94,10 +94,10 @@ fn ip(text: &str) -> IpAddr {
     text.parse().expect("an IP address")
 }
 
-/// Where containers ask.
+/// The address of the DNS server inside containers.
 const RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
 
-/// The processes of the resolver on a host.
+/// Returns the processes of the resolver on a host.
 fn servers(host: &Host) -> Vec<i32> {
     let all = host.processes().into_iter();
     all.filter(|(_, line)| line.contains("cnm-resolver")).map(|(id, _)| id).collect()

@@ -62,7 +62,8 @@ fn a_name_of_two_containers_has_the_addresses_of_both_in_any_order() {
     web.detach(&host, &two);
 }
 
-/// Reports a changed file to the resolver, as the plugin does. Otherwise it may use the old one for 100 ms.
+/// Reports a changed file to the resolver, as the plugin does. Otherwise the resolver may use the old content for 100
+/// ms.
 fn report_change(host: &Host) {
     let mut stream = host.enter(|| UnixStream::connect("/run/cnm-dns/resolver.sock")).expect("the resolver runs");
     stream.write_all(b"update").and_then(|()| stream.shutdown(Shutdown::Write)).expect("a request");
@@ -79,7 +80,7 @@ fn a_long_answer_is_complete_by_tcp() {
     report_change(&host);
     let by_udp = one.sandbox.resolve_in_order(RESOLVER, "app").expect("an answer");
     assert!(by_udp.len() > 10 && by_udp.len() < 200, "{}", by_udp.len());
-    // The container on the own host comes first.
+    // The container on the client's own host comes first.
     assert!(one.addresses().contains(&by_udp[0]), "{by_udp:?}");
     assert_eq!(one.sandbox.resolve_by_tcp(RESOLVER, "app").expect("an answer").len(), 201);
     web.detach(&host, &one);
@@ -103,7 +104,7 @@ fn a_container_on_two_networks_finds_the_containers_of_both() {
     blue.detach(&host, &two);
 }
 
-/// Makes a DNS server that of the host.
+/// Makes the host use the DNS server at `address`.
 pub(super) fn use_resolver(host: &Host, address: &str) {
     host.write_file("/run/resolv.conf", format!("nameserver {address}\n"));
     host.run("mount --bind /run/resolv.conf /etc/resolv.conf");
@@ -128,7 +129,8 @@ fn a_network_can_have_dns_servers_of_its_own() {
     use_resolver(&host, "192.0.2.254");
     web.bridge = web.bridge.with("dns", json!({ "nameservers": [OUTSIDE[0]] }));
     let one = web.attach(&host, "one", &[]);
-    // The container asks them through the resolver only. Otherwise it could ask them for names of containers.
+    // The container reaches the network's DNS servers only through the resolver. Otherwise it could send them queries
+    // for container names.
     assert_eq!(one.result["dns"]["nameservers"][0], "127.0.0.11");
     assert!(!one.result["dns"]["nameservers"].to_string().contains(OUTSIDE[0]), "{}", one.result["dns"]);
     one.sandbox.assert_resolves(RESOLVER, "www.example.com", &[ip("192.0.2.80")]);

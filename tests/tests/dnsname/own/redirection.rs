@@ -49,7 +49,7 @@ fn a_sandbox_tracks_no_connections_and_its_own_firewall_sees_queries_as_connecti
     web.detach(&host, &one);
 }
 
-/// The rules are those of a service mesh. No proxy listens, so only queries that bypass it are answered.
+/// The rules imitate a service mesh. No proxy listens, so only queries that bypass it are answered.
 #[test]
 fn queries_by_tcp_bypass_a_transparent_proxy() {
     let (host, web) = (Host::new(), Network::new("web", 1));

@@ -107,7 +107,7 @@ fn many_containers_can_be_connected_and_disconnected_at_the_same_time() {
 #[test]
 fn other_dns_servers_are_not_affected() {
     let (host, web) = (Host::new(), Network::new("web", 1));
-    // One uses port 53 of all addresses of the host, another one that of the container.
+    // One DNS server listens on port 53 of all the host's addresses, and another on port 53 in the container.
     let _on_host = host.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
     let (one, two) = (web.attach(&host, "one", &[]), web.attach(&host, "two", &[]));
     let _in_container = one.sandbox.start_dns_server(Ipv4Addr::new(192, 0, 2, 2));
@@ -169,11 +169,11 @@ fn add_and_status_say_how_to_install_the_server() {
     let words = ["cnm-resolver", "beside the plugins"];
     host.add_chained(&web.dns, &sandbox, &attached).fails().assert_contains(&words);
     host.status(&web.dns).fails_with(50, &words);
-    // DEL must work without it.
+    // DEL must work without the resolver's binary.
     host.del(&web.dns, &sandbox).succeeds_silently();
 }
 
-/// Otherwise the resolver would end with the session or service of the first container.
+/// Without its own unit, the resolver would end with the session or service of the first container.
 #[test]
 fn systemd_starts_the_server_in_a_unit_of_its_own() {
     let (host, web) = (Host::new(), Network::new("web", 1));

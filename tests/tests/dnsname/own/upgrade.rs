@@ -7,7 +7,7 @@ use super::{Network, RESOLVER, servers};
 
 const DIRECTORY: &str = "/run/cnm-dns/networks";
 
-/// Starts aardvark-dns as the older version did, with the names of a container that has none of our sockets.
+/// Starts aardvark-dns as the older version did, with the names of a container that has none of cnm's sockets.
 fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Container {
     let one = web.attach(host, name, &[]);
     let names = host.read_file(&format!("{DIRECTORY}/web")).expect("the names");
@@ -20,7 +20,7 @@ fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Containe
     host.write_file(&format!("{DIRECTORY}/web"), names);
     host.write_file("/run/cnm-dns/server.lock", "");
     host.run(&format!("/usr/lib/podman/aardvark-dns --config {DIRECTORY} --port 53 run"));
-    // Until it answers, SIGHUP would end it.
+    // Wait until aardvark-dns answers: before that, SIGHUP would kill it.
     one.sandbox.assert_resolves(web.servers[0], name, &one.addresses());
     one
 }
@@ -91,8 +91,8 @@ fn podmans_aardvark_dns_is_not_affected() {
 /// The files of podman's own plugin.
 const PODMAN: &str = "/run/containers/cni/dnsname/web";
 
-/// Connects two containers as podman 3 and 4 do with their own plugin `dnsname`, which Debian's package of ours
-/// replaces. Returns the first one.
+/// Connects two containers as podman 3 and 4 do with their own plugin `dnsname`, which cnm's Debian package replaces.
+/// Returns the first one.
 fn connect_by_podman(host: &Host, web: &Network) -> (Sandbox, AddResult) {
     let (old, attached) = host.attach(&web.bridge, "old");
     let [first, last] = ["10.1.1.2", "10.1.1.3"];

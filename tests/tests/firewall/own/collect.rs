@@ -63,7 +63,7 @@ fn after_another_bridge_plugin_gc_removes_the_rules_of_each_attachment() {
     }
 }
 
-/// The kernel answers only the first message of a send.
+/// Without `CAP_NET_ADMIN`, the kernel answers only the first netlink message of a batch.
 #[test]
 fn every_command_ends_without_the_capability_net_admin() {
     let host = Host::new();

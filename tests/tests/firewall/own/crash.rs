@@ -16,8 +16,8 @@ tests_in_parts!(
     del_of_our_bridge_cleans_up_after_a_killed_add,
 );
 
-/// The plugin is called after another project's bridge plugin. The host drops forwarded packets by the commands
-/// `drops`.
+/// Creates a test in which `firewall` is called after another project's bridge plugin. The host drops forwarded packets
+/// by the commands `drops`.
 fn kill_test(backend: &str, drops: &[&str]) -> KillTest {
     let host = Host::new();
     drops.iter().for_each(|line| drop(host.run(line)));
@@ -62,7 +62,7 @@ fn del_cleans_up_after_a_killed_del_with_iptables(part: usize) {
     iptables().kill_del(part, KillTest::del);
 }
 
-/// After our bridge plugin, the rules belong to the network, and are deleted with its last endpoint.
+/// After cnm's bridge plugin, the rules belong to the network, and are deleted with its last endpoint.
 fn del_of_our_bridge_cleans_up_after_a_killed_add(part: usize) {
     let host = Host::new();
     host.run(IPTABLES_DROPS);

@@ -26,7 +26,7 @@ fn del_without_prev_result_and_sandbox_removes_all_rules() {
     }
 }
 
-/// The result of another program's bridge plugin: its veth does not have the name that ours gives.
+/// Returns the result of another program's bridge plugin: its veth does not have the name that cnm would give it.
 fn result_of_another_plugin(bridge: &str, address: &str, sandbox: &Sandbox) -> Value {
     json!({ "cniVersion": "1.0.0",
         "interfaces": [{ "name": bridge }, { "name": "veth1a2b3c4d" }, { "name": "eth0", "sandbox": sandbox.path() }],

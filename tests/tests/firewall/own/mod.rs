@@ -18,8 +18,8 @@ use crate::Network;
 /// The first CNI version with GC and STATUS.
 const NEWEST: &str = "1.1.0";
 
-/// Checks that no rule has the network's tag, its bridge or `addresses`, and that our chains are deleted if it was the
-/// last network.
+/// Checks that no rule has the network's tag, its bridge or `addresses`, and that cnm's chains are deleted if it was
+/// the last network.
 #[track_caller]
 fn assert_no_rules(host: &Host, network: &Network, addresses: &[String]) {
     let rules = host.ruleset();

@@ -15,7 +15,7 @@ const NFTABLES: &[&str] = &[
     "nft add chain inet mine forward { type filter hook forward priority 10; policy drop; }",
 ];
 
-/// A configuration of `portmap`: the host's port 8080 leads to `echo`.
+/// Returns a configuration of `portmap`: the host's port 8080 leads to `echo`.
 fn portmap(network: &Network, echo: &EchoServer) -> Conf {
     let mapping = |protocol| json!({ "hostPort": 8080, "containerPort": echo.port(), "protocol": protocol });
     Conf::new("portmap", network.bridge.name())
@@ -23,7 +23,7 @@ fn portmap(network: &Network, echo: &EchoServer) -> Conf {
         .with("runtimeConfig", json!({ "portMappings": [mapping("tcp"), mapping("udp")] }))
 }
 
-/// A host that drops forwarded packets, and a machine outside with routes to the containers.
+/// Creates a host that drops forwarded packets, and a machine outside with routes to the containers.
 fn host_and_outside(drops: &[&str]) -> (Host, Sandbox) {
     let host = Host::new();
     let outside = host.outside();

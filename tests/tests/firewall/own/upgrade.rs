@@ -1,4 +1,4 @@
-//! Upgrade and downgrade: our plugin and the reference plugin can follow each other.
+//! Upgrade and downgrade: cnm's plugin and the reference plugin can take over each other's containers.
 
 use cnm_tests::{Conf, Host, Plugins, Sandbox};
 use serde_json::{Value, json};
@@ -62,8 +62,8 @@ fn our_plugin_checks_and_removes_rules_of_the_reference_plugin() {
     }
 }
 
-/// With iptables our rules are those of the reference plugin, a comment with the owner, and rules for
-/// published ports. The reference plugin leaves these; our next GC deletes them.
+/// With iptables, cnm writes the reference plugin's rules, plus an owner comment and rules for published ports. The
+/// reference plugin leaves these additions, and cnm's next GC deletes them.
 #[test]
 fn the_reference_plugin_checks_and_removes_our_iptables_rules() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
@@ -83,8 +83,8 @@ fn the_reference_plugin_checks_and_removes_our_iptables_rules() {
     assert_not_mentioned(&host, &["10.11.0.2", "fd00:11::2", "br-web"], "after GC");
 }
 
-/// The iptables rules by chain, without those that only our plugin has. The comment of the shared rules is that of
-/// newer reference plugins; Debian has 1.1.1.
+/// Returns the iptables rules by chain, without the rules that only cnm has. The shared rules have the comment that
+/// newer reference plugins write; Debian has 1.1.1.
 fn chains(host: &Host) -> Vec<String> {
     let mut lines: Vec<String> = host.ruleset().iptables;
     lines.retain(|line| !line.contains("CNM-"));

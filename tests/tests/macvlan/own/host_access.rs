@@ -29,7 +29,8 @@ fn the_host_and_its_containers_reach_each_other() {
     assert!(host.routes().len() > routes);
 }
 
-/// Otherwise other machines would send packets for the host's `eth0` to the new interface.
+/// If it answered for all of the host's addresses, other machines would send packets for the host's `eth0` to the new
+/// interface.
 #[test]
 fn the_hosts_interface_answers_arp_only_for_its_own_address() {
     let host = Host::new();

@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Host, Lan};
 use serde_json::json;
 
-/// A network whose containers get addresses from `.start` on. The gateway is not the LAN's router.
+/// Returns a network whose containers get addresses from `.start` on. The gateway is not the LAN's router.
 fn network_from(name: &str, start: u8) -> Conf {
     let v4 = json!([{ "subnet": crate::V4, "rangeStart": format!("10.1.2.{start}"), "gateway": "10.1.2.254" }]);
     let v6 = json!([{ "subnet": crate::V6, "rangeStart": format!("fd00:1:2::{start}"), "gateway": "fd00:1:2::fe" }]);

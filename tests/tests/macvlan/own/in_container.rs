@@ -4,7 +4,7 @@ use cnm_tests::{Conf, Host, Lan, Sandbox};
 
 use super::network;
 
-/// A network whose master is in the sandbox.
+/// Returns a network whose master is in the sandbox.
 fn network_in_container() -> Conf {
     network().ipam("routes", serde_json::json!([])).with("linkInContainer", true)
 }

@@ -56,7 +56,7 @@ fn add_announces_ipv4_and_ipv6_addresses() {
     crate::traffic::assert_announced(&host, &Lan::new(&host), &dual_stack_network(), &["10.1.2.100", "fd00:1:2::100"]);
 }
 
-/// With duplicate address detection it would take one to two seconds.
+/// With duplicate address detection the addresses would be unusable for one to two seconds.
 #[test]
 fn ipv6_addresses_are_usable_at_once() {
     let host = Host::new();

@@ -18,17 +18,17 @@ mod vm;
 
 use cnm_tests::{Conf, Host, Lan, Namespace};
 
-/// A network with IPv4 and IPv6, in CNI version 1.1.0.
+/// Returns a network with IPv4 and IPv6, in CNI version 1.1.0.
 fn network() -> Conf {
     crate::dual_stack_network().version("1.1.0")
 }
 
-/// A network on which the host has an interface, too, so that it reaches the containers.
+/// Returns a network on which the host has an interface, too, so that it reaches the containers.
 fn host_access_network() -> Conf {
     network().with("hostAccess", true).with("hostAddress", serde_json::json!(["10.1.2.130", "fd00:1:2::130"]))
 }
 
-/// Names of the links that begin with `prefix`. The host's interfaces on networks begin with `mv-`.
+/// Returns the names of the links that begin with `prefix`. The host's interfaces on networks begin with `mv-`.
 fn links(place: &Namespace, prefix: &str) -> Vec<String> {
     place.links().into_iter().map(|link| link.name).filter(|name| name.starts_with(prefix)).collect()
 }

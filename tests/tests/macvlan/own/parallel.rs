@@ -69,7 +69,7 @@ fn killed_adds_during_gc_leave_nothing_after_del() {
             scope.spawn(move || {
                 for (m, sandbox) in some.iter().enumerate() {
                     let call = host.call("ADD", conf, sandbox);
-                    // Kill it after 0 to 5 ms.
+                    // Kill the plugin after 0 to 5 ms.
                     let timeout = format!("timeout -s KILL 0.{:06}", 30 * m * m + 40 * n);
                     let outcome = if m % 2 == 0 { call.run() } else { call.with_wrapper(&timeout).run() };
                     if m % 2 == 1 && !outcome.status.success() {

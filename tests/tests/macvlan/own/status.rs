@@ -31,7 +31,7 @@ fn status_fails_if_the_master_has_another_use() {
     for conf in [network(), passthru.clone()] {
         host.status_of_containers(&conf).fails_with(50, &["eth0 is already in use by", "one"]);
     }
-    // Otherwise Nomad would not call DEL.
+    // STATUS must succeed, otherwise Nomad would not call DEL.
     host.status(&passthru).succeeds_silently();
     host.del(&passthru, &one).succeeds_silently();
     host.status(&network()).succeeds_silently();

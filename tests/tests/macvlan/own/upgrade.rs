@@ -1,4 +1,4 @@
-//! Upgrade and downgrade: our plugin and the reference plugin can follow each other.
+//! Upgrade and downgrade: cnm's plugin and the reference plugin can take over each other's containers.
 
 use cnm_tests::{Host, Lan, Plugins};
 

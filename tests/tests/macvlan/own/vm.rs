@@ -8,17 +8,17 @@ use serde_json::json;
 use super::{links, network};
 use crate::ipv4_network;
 
-/// A network in VLAN 10 of the LAN.
+/// Returns a network in VLAN 10 of the LAN.
 fn vlan_network() -> Conf {
     network().with("master", "eth0.10")
 }
 
-/// A network without connection to the LAN.
+/// Returns a network without connection to the LAN.
 fn internal_network() -> Conf {
     network().without("master").with("internal", true)
 }
 
-/// A LAN whose station is in VLAN 10.
+/// Creates a LAN whose station is in VLAN 10.
 fn vlan_lan(host: &Host) -> Lan {
     let lan = Lan::new(host);
     lan.station.run("ip link add link eth0 name eth0.10 type vlan id 10");

@@ -8,17 +8,17 @@ use serde_json::Value;
 
 use super::{Site, minimal_overlay};
 
-/// A configuration for all hosts, with a BGP daemon as control plane.
+/// Returns a configuration for all hosts, with a BGP daemon as control plane.
 fn evpn() -> Conf {
     minimal_overlay("blue", 42).without("peers").with("controlPlane", "evpn").subnet("10.94.0.0/16").with_nat()
 }
 
-/// A configuration for all hosts with `overlay-agent`, which is the default control plane.
+/// Returns a configuration for all hosts with `overlay-agent`, which is the default control plane.
 fn with_agent() -> Conf {
     evpn().without("controlPlane")
 }
 
-/// The neighbour entries of the bridge: `<address> <MAC> <state or flag>`, sorted.
+/// Returns the neighbour entries of the bridge: `<address> <MAC> <state or flag>`, sorted.
 fn neighbours(host: &Host) -> Vec<String> {
     let Value::Array(list) = host.json("ip -j neigh show dev ov42") else { return Vec::new() };
     let text = |entry: &Value| {
@@ -124,7 +124,8 @@ fn the_agent_can_refuse_a_network_before_an_address_is_assigned() {
     assert_eq!(question, expected);
 }
 
-/// What the agent has saved: it has claimed two parts, and a container on another host has an address in one of them.
+/// Returns the agent's saved state: it has claimed two host subnets, and a container on another host has an address in
+/// one of them.
 fn saved_parts(expires: &str) -> String {
     format!(
         r#"{{"expires": {expires}, "hostParts": {{"parts": ["10.94.7.0/30", "10.94.9.0/24"], "gateways": ["10.94.7.1"], "used": ["10.94.9.1"]}}}}"#
@@ -145,7 +146,7 @@ fn while_the_agent_does_not_run_add_uses_the_parts_that_it_has_saved() {
     }
 }
 
-/// For example after an upgrade: the first containers are older than the agent that claims parts.
+/// For example after an upgrade: the first containers are older than the agent that claims host subnets.
 #[test]
 fn an_agent_that_has_claimed_nothing_yet_is_not_needed_on_a_host_with_containers() {
     let site = Site::new();

@@ -12,7 +12,7 @@ tests_in_parts!(
     gc_cleans_up_after_a_killed_del,
 );
 
-/// A test of a network with one endpoint, firewall rules and static entries for other hosts.
+/// Returns a test of a network with one endpoint, firewall rules and static entries for other hosts.
 fn kill_test() -> KillTest {
     let conf: Conf = minimal_overlay("blue", 42)
         .subnet(V4)

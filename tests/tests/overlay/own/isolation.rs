@@ -30,7 +30,7 @@ fn two_overlays_can_have_the_same_subnet() {
     let (two, in_red) = site.attach(&red, "two");
     let (four, fourth) = site.attach(&red, "four");
     assert_eq!((in_blue.ip(), third.ip()), (in_red.ip(), fourth.ip()), "the same addresses in both");
-    // Containers reach those of their own overlay.
+    // Containers reach the other containers of their own overlay.
     one.assert_reaches(third.ip());
     four.assert_reaches(in_red.ip());
     assert_eq!(one.neighbour(&third.ip().to_string()), third.mac("eth0"));

@@ -68,27 +68,27 @@ impl std::ops::Deref for Site {
     }
 }
 
-/// An overlay without addresses and peers.
+/// Returns an overlay without addresses and peers.
 fn minimal_overlay(name: &str, vni: u32) -> Conf {
     Conf::new("vxlan-overlay", name).version("1.1.0").with("vni", vni).with("underlay", "up0").with("peers", json!([]))
 }
 
-/// An overlay with IPv4 and one peer.
+/// Returns an overlay with IPv4 and one peer.
 fn blue() -> Conf {
     minimal_overlay("blue", 42).with("peers", json!([HERE, THERE])).subnet(V4)
 }
 
-/// An overlay with IPv4 and IPv6 whose containers reach other networks by NAT.
+/// Returns an overlay with IPv4 and IPv6 whose containers reach other networks by NAT.
 fn nat_overlay() -> Conf {
     blue().subnet(V6).with_nat()
 }
 
-/// The VXLAN parameters of a device, as `ip` prints them.
+/// Returns the VXLAN parameters of a device, as `ip` prints them.
 fn vxlan(host: &Host, device: &str) -> Value {
     host.link(device).json["linkinfo"]["info_data"].clone()
 }
 
-/// The static entries of a device's forwarding table: `<mac> dst <host>` or `<mac> master`, sorted.
+/// Returns the static entries of a device's forwarding table: `<mac> dst <host>` or `<mac> master`, sorted.
 fn forwarding(host: &Host, device: &str) -> Vec<String> {
     let Value::Array(list) = host.json(&format!("bridge -j fdb show dev {device}")) else { return Vec::new() };
     let is_static = |entry: &&Value| entry["state"] == "static";

@@ -61,7 +61,7 @@ fn an_internal_overlay_cannot_reach_the_outside_and_is_not_reachable() {
         container.try_run(&format!("ip route replace default via {}", containers[0].1.gateway(0)));
     }
     assert_no_connection(&containers, &[(outside_address, &outside)]);
-    // Not even with a route through h2 and forwarding enabled there.
+    // The overlay stays unreachable even with a route through h2 and forwarding enabled there.
     let inside = containers[1].0.echo();
     let router = cluster.router();
     router.run(&format!("ip route add 10.1.2.0/24 via {}", cluster.host(2).address(Family::V4, 0)));

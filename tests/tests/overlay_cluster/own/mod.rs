@@ -20,12 +20,12 @@ use std::net::IpAddr;
 use cnm_tests::cluster::Overlay;
 use cnm_tests::{AddResult, EchoServer, Sandbox};
 
-/// An overlay with IPv4, without a gateway.
+/// Returns an overlay with IPv4, without a gateway.
 fn web() -> Overlay {
     Overlay::new("web", 100).subnet("10.1.2.0/24")
 }
 
-/// An overlay with IPv4 and IPv6 whose containers reach other networks by NAT.
+/// Returns an overlay with IPv4 and IPv6 whose containers reach other networks by NAT.
 fn nat_overlay() -> Overlay {
     web().subnet("fd00:1:2::/64").with_nat()
 }
@@ -78,7 +78,7 @@ fn servers(containers: &[(Sandbox, AddResult)]) -> Vec<EchoServer> {
     containers.iter().map(|(sandbox, _)| sandbox.echo()).collect()
 }
 
-/// The addresses of all containers, each with its server.
+/// Returns the addresses of all containers, each with its server.
 fn with_servers<'e>(containers: &[(Sandbox, AddResult)], servers: &'e [EchoServer]) -> Vec<(IpAddr, &'e EchoServer)> {
     let each = containers.iter().zip(servers);
     each.flat_map(|((_, result), echo)| result.addresses().into_iter().map(move |ip| (ip.addr(), echo))).collect()

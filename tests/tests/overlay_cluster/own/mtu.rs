@@ -3,7 +3,7 @@
 use cnm_tests::cluster::{Cluster, Family, Overlay, Plan};
 use cnm_tests::{AddResult, Frame, Sandbox};
 
-/// The size of the headers in front of the inner IP packet: Ethernet 14, VXLAN 8, UDP 8, and IP 20 or 40 bytes.
+/// Returns the size of the headers in front of the inner IP packet: Ethernet 14, VXLAN 8, UDP 8, and IP 20 or 40 bytes.
 fn outer_headers(family: Family) -> u64 {
     match family {
         Family::V4 => 50,

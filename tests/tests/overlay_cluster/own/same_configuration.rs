@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::assert_all_connected;
 
-/// The configuration of all hosts. Their addresses end with their number.
+/// Returns the configuration of all hosts. Their addresses end with their number.
 fn shared_conf(cluster: &Cluster) -> Conf {
     let peers: Vec<String> = cluster.hosts().map(|host| host.vtep(Family::V4).to_string()).collect();
     let v4 = json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 24 }]);

@@ -1,5 +1,5 @@
-//! An overlay uses the kernel as well as a VXLAN network made with `ip`: with the same offloads, segment sizes and
-//! number of packets. `make bench-overlay` also measures both.
+//! An overlay is as efficient as a VXLAN network made with `ip`: with the same offloads, segment sizes and number of
+//! packets. `make bench-overlay` also measures both.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ struct Comparison {
     cluster: Cluster,
     web: Overlay,
     manual: ManualVxlan,
-    /// The containers of the overlay, and those of the manual VXLAN.
+    /// The containers of the overlay, and the containers of the manual VXLAN.
     pairs: [Pair; 2],
 }
 
@@ -79,7 +79,7 @@ fn the_overlay_has_the_offloads_of_a_manual_vxlan() {
     }
 }
 
-/// Measures both in turn, because the speed of the machine changes.
+/// Measures both networks in turn, because the speed of the machine changes.
 #[test]
 #[ignore = "a measurement"]
 fn throughput_beside_a_manual_vxlan() {
@@ -121,13 +121,13 @@ fn assert_same_offloads(Comparison { cluster, web, manual, pairs }: &Comparison)
     assert!(many < 3 * few, "packets for 64 MB: {ours} of the overlay, {theirs} of the manual VXLAN");
 }
 
-/// The offload features of a device.
+/// Returns the offload features of a device.
 #[track_caller]
 fn features(place: &Namespace, device: &str) -> Vec<String> {
     place.run(&format!("ethtool -k {device}")).lines().skip(1).map(String::from).collect()
 }
 
-/// The number of packets that h1 has sent.
+/// Returns the number of packets that h1 has sent.
 #[track_caller]
 fn packets(cluster: &Cluster) -> u64 {
     let list = cluster.host(1).json("ip -j -s link show up0");

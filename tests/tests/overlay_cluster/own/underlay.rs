@@ -8,7 +8,7 @@ use cnm_tests::{Capture, Checksum, VxlanPacket};
 
 use super::{assert_all_connected, nat_overlay};
 
-/// The VXLAN packets to this UDP port that were captured.
+/// Returns the VXLAN packets to this UDP port that were captured.
 pub(super) fn vxlan_packets(capture: &mut Capture, port: u16) -> Vec<VxlanPacket> {
     capture.frames().iter().filter_map(|frame| frame.vxlan(port)).collect()
 }
@@ -32,7 +32,7 @@ pub(super) fn assert_tunnel_addresses(cluster: &Cluster, family: Family, packets
         assert!(vteps.contains(&packet.source) && vteps.contains(&packet.target), "{packet:?}");
         match packet.checksum {
             Checksum::Valid => {}
-            // RFC 7348 allows no checksum. Over IPv6 Linux drops such packets.
+            // RFC 7348 allows packets without a UDP checksum, but Linux drops them over IPv6.
             Checksum::Absent if family == Family::V4 => {}
             _ => panic!("an invalid checksum: {packet:?}"),
         }

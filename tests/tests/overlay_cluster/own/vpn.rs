@@ -6,7 +6,7 @@ use cnm_tests::cluster::{Cluster, Node};
 use super::underlay::vxlan_packets;
 use super::web;
 
-/// The routes of last resort, as `ip route` prints them.
+/// Returns the `unreachable` fallback routes, as `ip route` prints them.
 #[track_caller]
 fn unreachable_routes(host: &Node) -> Vec<String> {
     let routes = ["ip -4", "ip -6"].map(|ip| host.run(&format!("{ip} route show type unreachable")));
@@ -16,9 +16,9 @@ fn unreachable_routes(host: &Node) -> Vec<String> {
     routes.iter().flat_map(|text| text.lines()).map(words).collect()
 }
 
-/// The number of VXLAN packets that leave the host while a container looks for `missing`.
+/// Returns the number of VXLAN packets that leave the host while a container looks for `missing`.
 ///
-/// Each call needs another address, because the kernel sends only three requests for one in three seconds.
+/// Each call needs another address, because the kernel sends only three ARP requests for an address in three seconds.
 #[track_caller]
 fn count_sent_packets(cluster: &Cluster, container: &Sandbox, missing: &str) -> usize {
     let mut capture = cluster.router().capture();
@@ -26,7 +26,7 @@ fn count_sent_packets(cluster: &Cluster, container: &Sandbox, missing: &str) -> 
     vxlan_packets(&mut capture, 4789).len()
 }
 
-/// The kernel would send them by the default route, in clear text.
+/// The kernel would otherwise send the VXLAN packets by the default route, in clear text.
 #[test]
 fn no_packets_are_sent_while_the_interface_of_the_vpn_is_down() {
     for (own, peer) in [("10.8.0.1/24", "10.8.0.2"), ("10.8.0.1/32", "10.8.0.2"), ("fd00:8::1/64", "fd00:8::2")] {

@@ -33,7 +33,7 @@ fn snat_can_be_disabled_with_iptables() {
     traffic::assert_without_snat(&with_iptables);
 }
 
-/// Debian's version of the reference plugin does not have this key.
+/// Debian's version of the reference plugin does not have `masqAll`.
 #[test]
 fn with_masq_all_all_clients_are_masqueraded() {
     traffic::assert_masq_all(&|conf| conf);
@@ -84,7 +84,7 @@ fn ports_on_127_0_0_1_are_not_reachable_from_other_machines() {
             echo.port()
         ));
         assert_eq!(outside.query_tcp(("127.0.0.1", 7070)), None, "{backend}");
-        // Check the test: without our rule the packets arrive.
+        // Check the test: without cnm's rule the packets arrive.
         match backend {
             "nftables" => host.run(
                 "nft flush chain inet cnm publish-loopback-input ; flush chain inet cnm publish-loopback-prerouting",

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 
 use crate::{mapping, network, portmap, strict};
 
-/// The result of a bridge plugin.
+/// Returns the result of a bridge plugin.
 fn previous(sandbox: &Sandbox) -> Value {
     json!({ "cniVersion": "1.0.0",
         "interfaces": [{ "name": "br-web" }, { "name": "veth1" }, { "name": "eth0", "sandbox": sandbox.path() }],
         "ips": [{ "address": "10.1.2.3/24", "interface": 2 }] })
 }
 
-/// A configuration with two ports, the second with another value of `key`.
+/// Returns a configuration with two ports, the second with another value of `key`.
 fn with(key: &str, value: Value) -> Conf {
     let mut one = mapping(8080, 80, "tcp");
     one[key] = value;
@@ -64,7 +64,7 @@ fn invalid_values_are_refused() {
     host.assert_unchanged(&before);
 }
 
-/// The kernel or a program refuses one of the rules. Those that were created before are deleted.
+/// The kernel or a program refuses one of the rules. The rules that were created before are deleted.
 #[test]
 fn if_a_rule_is_refused_the_others_are_removed() {
     let host = Host::new();

@@ -12,19 +12,19 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// How long to wait for an answer that must not come.
 const SILENCE: Duration = Duration::from_millis(1400);
 
-/// A UDP client that keeps its source port, so that its packets belong to one tracked connection.
+/// Returns a UDP client that keeps its source port, so that its packets belong to one tracked connection.
 fn client(namespace: &Namespace) -> UdpSocket {
     namespace.enter(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket")
 }
 
-/// Sends one packet. Whether it is answered in this time.
+/// Sends one packet, and returns whether it is answered within `limit`.
 fn is_answered(socket: &UdpSocket, port: u16, limit: Duration) -> bool {
     socket.set_read_timeout(Some(limit)).expect("a timeout");
     socket.send_to(b"?", (UPLINK[0], port)).expect("send");
     socket.recv(&mut [0; 64]).is_ok()
 }
 
-/// The tracked connections that match a filter of conntrack(8).
+/// Returns the tracked connections that match a filter of conntrack(8).
 fn tracked(host: &Host, filter: &str) -> Vec<String> {
     let listed = host.try_run(&format!("conntrack -L -f ipv4 {filter}")).text();
     listed.lines().map(str::to_owned).collect()

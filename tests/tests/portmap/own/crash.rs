@@ -16,7 +16,7 @@ tests_in_parts!(
     del_cleans_up_after_a_killed_del_with_legacy_iptables,
 );
 
-/// The result of the plugin that has attached the sandbox to `bridge`.
+/// Returns the result of the plugin that has attached the sandbox to `bridge`.
 fn previous(sandbox: &Sandbox, bridge: &str, number: u8) -> Value {
     json!({ "cniVersion": "1.0.0",
         "interfaces": [{ "name": bridge }, { "name": "eth0", "sandbox": sandbox.path() }],
@@ -24,7 +24,7 @@ fn previous(sandbox: &Sandbox, bridge: &str, number: u8) -> Value {
                 { "address": format!("fd00:1:{number}::2/64"), "interface": 1 }] })
 }
 
-/// A test of a container that also publishes the same ports on another network.
+/// Returns a test of a container that also publishes the same ports on another network.
 fn kill_test(host: Host, backend: &str) -> KillTest {
     let ports = [mapping(8080, 80, "tcp"), mapping(53, 53, "udp")];
     let conf = portmap(&network("web", 2), &ports).version("1.1.0").with("backend", backend);

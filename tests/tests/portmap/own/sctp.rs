@@ -8,7 +8,7 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType
 
 use crate::{mapping, network, portmap, wait_for_outside};
 
-/// The CRC-32C of an SCTP packet (RFC 9260, appendix A).
+/// Returns the CRC-32C of an SCTP packet (RFC 9260, appendix A).
 fn checksum(bytes: &[u8]) -> [u8; 4] {
     let mut crc = u32::MAX;
     for byte in bytes {

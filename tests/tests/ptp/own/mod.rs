@@ -50,8 +50,8 @@ fn masquerading_works_until_the_last_endpoint_is_deleted() {
     }
 }
 
-/// The host asks for the MAC address of a container with its link-local address, which it must not check for duplicates
-/// first.
+/// The host sends neighbour solicitations from its link-local address, so that address must not wait for duplicate
+/// address detection.
 #[test]
 fn the_first_ipv6_connection_does_not_wait_for_duplicate_address_detection() {
     let host = Host::new();

@@ -1,4 +1,5 @@
-//! Router advertisements from containers must not reach other containers. The host accepts those of its own router.
+//! Router advertisements from containers must not reach other containers. The host still accepts its own router's
+//! advertisements.
 
 use std::net::Ipv6Addr;
 
@@ -16,8 +17,8 @@ fn advertise(router: &Namespace, prefix: Ipv6Addr) {
     router.send_router_advertisement("eth0", prefix);
 }
 
-/// Checks that a container accepts the advertisement of a router in a LAN on the same bridge, but not that of another
-/// container. The LAN's comes last, so that the other one had time to arrive.
+/// Checks that a container accepts router advertisements from a LAN router on the same bridge, but not from another
+/// container. The LAN router sends last, so that the container's advertisement has had time to arrive.
 fn assert_only_lan_router_accepted(conf: &Conf, bridge: &str) {
     let host = Host::new();
     let (victim, _) = host.attach(conf, "victim");

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::V4;
 
-/// A network with IPv4 and IPv6 that reaches the outside.
+/// Returns a network with IPv4 and IPv6 that reaches the outside.
 fn web() -> Conf {
     Conf::bridge("web").subnet(V4).subnet("fd00:1:2::/64").with_nat()
 }
@@ -87,7 +87,7 @@ fn a_network_whose_internal_was_removed_is_open_after_its_last_endpoint_was_dele
 fn add_keeps_the_hosts_default_route_from_a_router_advertisement() {
     let host = Host::new();
     let outside = host.outside();
-    // Its neighbour advertisements must also say that it is a router.
+    // The outside machine's neighbour advertisements must also say that it is a router.
     outside.set_sysctl("net/ipv6/conf/all/forwarding", "1");
     outside.run("ip addr add 2001:db8:99::1/128 dev lo nodad");
     host.run("ip -6 route del default");
@@ -111,7 +111,7 @@ fn add_keeps_the_hosts_default_route_from_a_router_advertisement() {
     assert_eq!(host.sysctl("net/ipv6/conf/br-web/accept_ra"), "0", "not from containers");
 }
 
-/// A network on the bridge `br-web` with this subnet and gateway.
+/// Returns a network on the bridge `br-web` with this subnet and gateway.
 fn with_gateway(subnet: &str, gateway: &str) -> Conf {
     let web = Conf::bridge("web").version("1.1.0").with("isGateway", true);
     web.range_set(json!([{ "subnet": subnet, "gateway": gateway }]))

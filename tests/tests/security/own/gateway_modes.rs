@@ -61,7 +61,7 @@ fn nat_makes_only_published_ports_of_the_host_reachable() {
     let outside = container.outside.echo();
     let seen = container.web.query_tcp(("198.51.100.2", outside.port()));
     assert_eq!(seen, Some("198.51.100.1".parse().expect("an address")));
-    // The host and containers of the same network reach all ports, those of another network do not.
+    // The host and containers of the same network reach all ports. Containers of another network do not.
     let address = container.result.ip();
     assert!(container.host.query_tcp((address, container.unpublished.port())).is_some());
     let conf = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").with("gatewayModeIPv4", "nat");

@@ -6,7 +6,8 @@ use cnm_tests::{Conf, Host, OUTSIDE};
 const DOCKER: [&str; 4] =
     ["-P FORWARD DROP", "-N DOCKER-USER", "-A DOCKER-USER -j RETURN", "-I FORWARD -j DOCKER-USER"];
 
-/// Checks that a container with the plugin `firewall` stays connected. One without it does not.
+/// Checks that a container with the plugin `firewall` stays connected, and that a container without the plugin does
+/// not.
 fn assert_stays_connected(host: &Host) {
     let _outside = host.outside();
     let web = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").with_nat().with("ipMasq", true);

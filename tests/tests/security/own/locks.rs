@@ -48,7 +48,7 @@ fn add_fails_and_names_the_process_that_holds_the_lock() {
     drop(holder);
 }
 
-/// For example, if the plugins run in a container.
+/// `/run` can be read-only if the plugins run in a container, for example.
 #[test]
 fn a_read_only_run_directory_is_a_warning() {
     let host = Host::new();

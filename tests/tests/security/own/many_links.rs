@@ -2,7 +2,7 @@
 
 use cnm_tests::{Conf, Host, Lan, Sandbox, eventually};
 
-/// A macvlan network on the host's `eth0`.
+/// Returns a macvlan network on the host's `eth0`.
 fn network() -> Conf {
     Conf::macvlan("lan").version("1.1.0").subnet("10.1.2.0/24").ipam("rangeStart", "10.1.2.100")
 }

@@ -1,4 +1,4 @@
-//! Packets of masqueraded networks that NAT does not change, or that are too large for their way.
+//! Packets of masqueraded networks that NAT does not change, or that are too large for the path MTU.
 
 use std::net::{IpAddr, Ipv6Addr, TcpListener, TcpStream};
 

@@ -10,7 +10,7 @@ const OTHER: &str = "192.0.2.3";
 /// The overlay address that an attacker uses.
 const ATTACKER: &str = "10.1.2.99";
 
-/// A host on a LAN with two machines.
+/// Creates a host on a LAN with two machines.
 fn host_on_lan() -> (Host, Sandbox, Sandbox) {
     let host = Host::new();
     let (peer, other) = (host.sandbox("peer"), host.sandbox("other"));
@@ -29,7 +29,7 @@ fn host_on_lan() -> (Host, Sandbox, Sandbox) {
     (host, peer, other)
 }
 
-/// An overlay network with one peer.
+/// Returns an overlay network with one peer.
 fn overlay() -> Conf {
     let conf = Conf::new("vxlan-overlay", "blue").version("1.1.0").with("vni", 42).with("underlay", "up0");
     conf.with("peers", json!([PEER])).subnet("10.1.2.0/24")

@@ -1,4 +1,4 @@
-//! All tests, because Debian 12 has no reference plugin.
+//! All tests of `tap` are in `own`, because Debian 12 has no reference plugin.
 
 mod crash;
 
@@ -85,7 +85,7 @@ fn errors_leave_nothing() {
 
 #[test]
 fn a_selinux_context_needs_selinux() {
-    // Debian's kernel does not use it, and refuses every context.
+    // Debian's kernel does not enable SELinux, and refuses every context.
     let host = Host::new();
     host.assert_add_fails(
         &network().with("selinuxContext", "system_u:system_r:container_t:s0"),

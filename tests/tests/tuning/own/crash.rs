@@ -14,7 +14,7 @@ tests_in_parts!(
     del_without_netns_deletes_the_file_of_a_killed_add,
 );
 
-/// A test with all attributes that the plugin can change.
+/// Returns a test with all attributes that the plugin can change.
 fn kill_test() -> KillTest {
     let host = Host::new();
     let (sandbox, attached) = host.attach(&network().version(NEWEST), "one");

@@ -22,7 +22,7 @@ fn tx_q_len_is_set_checked_and_restored() {
     assert_eq!(length(), original);
 }
 
-/// The reference plugin crashes.
+/// The reference plugin crashes if sysctls are only in `args.cni`.
 #[test]
 fn sysctls_can_be_only_in_args_cni() {
     let (host, one, attached) = Host::with_container(&network());

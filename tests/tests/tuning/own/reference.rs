@@ -18,7 +18,7 @@ fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
     let link = one.link("eth0");
     let saved: Option<Value> = host.read_file(&format!("{DIRECTORY}/one_eth0.json")).map(|text| {
         let mut saved: Value = serde_json::from_str(&text).expect("JSON");
-        // Only our plugin writes this key.
+        // Only cnm's plugin writes this key.
         saved.as_object_mut().expect("an object").remove("cnm");
         saved
     });

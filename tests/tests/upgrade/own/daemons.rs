@@ -32,7 +32,7 @@ fn a_daemon_goes_on_until_its_new_binary_works() {
         host.run("/usr/local/bin/cnm check web web");
     }
 
-    // Without `cnm install`, as by tar or cp.
+    // Replace the binary without `cnm install`, as tar or cp would.
     host.run("install /run/old/cnm-resolver /opt/cni/bin/cnm-resolver");
     eventually("the resolver executes it", || match list_daemons(&host.processes()) {
         daemons if daemons == [("cnm-resolver", false)] => Ok(()),
@@ -41,7 +41,7 @@ fn a_daemon_goes_on_until_its_new_binary_works() {
     host.run("/usr/local/bin/cnm disconnect web web");
 }
 
-/// A host on which these binaries are installed.
+/// Creates a host on which these binaries are installed.
 fn host_with(binaries: &Plugins) -> Host {
     let host = Host::new();
     for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
@@ -115,7 +115,7 @@ pub(super) fn assert_goes_back_to(old: &Plugins) {
     let _servers = [&before, &after].map(|sandbox| sandbox.echo_on(80));
 
     old.copy_to(&host, "/run/earlier");
-    // Its resolver opens the sockets again, so a query of that moment can be lost.
+    // The old version's resolver opens the sockets again, so a query of that moment can be lost.
     host.run("/run/earlier/cnm install");
     assert_eq!(
         list_daemons(&host.processes()),

@@ -8,7 +8,7 @@ use cnm_tests::connectivity::{Answers, Container, NamedServer, connect, for_each
 use cnm_tests::{Chain, Host, Outcome, Plugins, Sandbox, Snapshot};
 use serde_json::{Value, json};
 
-/// A host on which containers are connected with old plugins, and then with those under test.
+/// A host on which containers are connected with old plugins, and then with the plugins under test.
 struct Upgrade<'a> {
     host: &'a Host,
     outside: &'a Sandbox,
@@ -94,7 +94,7 @@ fn upgrade(old: &Plugins, networks: &[Chain]) -> (Vec<String>, Snapshot) {
     (this.problems, what_is_left(&host))
 }
 
-/// The state of a host after the plugins under test have connected and disconnected containers.
+/// Returns the state of a host after the plugins under test have connected and disconnected containers.
 fn without_upgrade(networks: &[Chain]) -> Snapshot {
     let host = Host::new();
     let (outside, server) = outside_with_routes(&host);
@@ -108,7 +108,7 @@ fn without_upgrade(networks: &[Chain]) -> Snapshot {
 }
 
 fn what_is_left(host: &Host) -> Snapshot {
-    // Their MAC addresses are random.
+    // Ignore the uplink's two ends, whose MAC addresses are random.
     host.snapshot().without(&["host link uplink", "outside link eth0"])
 }
 
@@ -123,7 +123,7 @@ fn assert_upgrade(old: &Plugins, networks: &[Chain], corrected: &[&str]) {
         assert_ne!(problems.len(), count, "nothing differs any more: {text}");
     }
     let expected = without_upgrade(networks);
-    // Set with the first forwarding, which the old plugins have switched on.
+    // Ignore `accept_ra`, which cnm sets only if it enables forwarding itself. Here, the old plugins have enabled it.
     let [expected, left] = [expected, left].map(|one| {
         one.without(&["host sysctl net/ipv6/conf/uplink/accept_ra", "host sysctl net/ipv6/conf/lo/accept_ra"])
     });

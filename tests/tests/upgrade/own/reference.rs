@@ -1,4 +1,4 @@
-//! The reference plugins.
+//! The upgrade from the reference plugins.
 
 use cnm_tests::Plugins;
 use cnm_tests::connectivity::all_networks;
@@ -8,11 +8,11 @@ use super::upgrade;
 /// The networks without keys that the reference plugins do not have. Debian 12's do not know `masqAll`.
 const NETWORKS: [&str; 6] = ["web", "iptables", "checked", "same", "direct", "ptp"];
 
-/// With ptp, containers see each other's addresses at published ports. With the reference plugins, they see that of the
-/// gateway.
+/// With ptp, containers see each other's addresses at published ports. With the reference plugins, they see the
+/// gateway's address.
 const ACCEPTED: &str = "ptp: Y to port at ";
 
-/// Hundreds of questions, of which many have no answer.
+/// This test is slow: it runs hundreds of probes, many of which wait for a timeout.
 mod slow {
     use super::*;
 

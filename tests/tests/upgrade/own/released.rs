@@ -1,4 +1,4 @@
-//! Released versions.
+//! The upgrade from earlier releases.
 
 mod scale;
 
@@ -145,7 +145,7 @@ fn hosts_of_both_versions_have_different_parts_of_the_subnet() {
     let mut containers = vec![attach(1, "one", &new), attach(2, "two", &old), attach(3, "three", &new)];
     let address = |container: &(Sandbox, AddResult)| container.1.ip().to_string();
     assert_eq!(containers.iter().map(address).collect::<Vec<_>>(), ["10.94.2.2", "10.94.1.2", "10.94.3.2"]);
-    // After its upgrade, the second host keeps its part.
+    // After its upgrade, the second host keeps its host subnet.
     agents.restart_with(cluster.host(2), &new);
     containers.push(attach(2, "four", &new));
     assert_eq!(address(&containers[3]), "10.94.1.3");

@@ -5,7 +5,7 @@ use cnm_tests::connectivity::NamedServer;
 
 use super::{DIRECT_ACCESS, Functions, Neighbour, Stage, assert_good_neighbours, functions_of_docker};
 
-/// As Docker writes them for one container with the published port 9000.
+/// The IPv4 rules that Docker writes for one container with the published port 9000.
 const IPV4: &str = "
 *nat
 :DOCKER - [0:0]

@@ -1,5 +1,5 @@
-//! A neighbour is a program or a setting of the host. Each test asks the same questions on a host without and with it,
-//! and asks for the neighbour's own function before, with and after our containers.
+//! A neighbour is another program or a setting of the host. Each test runs the same connectivity probes on a host with
+//! and without the neighbour, and checks that the neighbour works before, while and after cnm's containers run.
 
 mod docker_rules;
 mod final_reject;
@@ -18,7 +18,7 @@ use serde_json::json;
 /// The port of the host's own server.
 const SSH: u16 = 22;
 
-/// Answers to questions about the neighbour, by question.
+/// The results of the probes that test whether the neighbour works, by probe.
 type Functions = BTreeMap<String, String>;
 
 /// The machines of a test.
@@ -39,15 +39,15 @@ impl Stage<'_> {
 
 /// A program or a setting of the host.
 trait Neighbour: Sized {
-    /// The root file system with the program; `None` is that of this machine.
+    /// Returns the root file system with the program; `None` uses this machine's root file system.
     fn root() -> Option<Root> {
         None
     }
 
-    /// Starts it on a host without containers.
+    /// Starts the neighbour on a host without containers.
     fn start(stage: &Stage<'_>) -> Self;
 
-    /// Asks for its own function, for example at the ports that it publishes. Firewalls and settings have none.
+    /// Probes whether the neighbour works, for example at its published ports. Firewalls and settings have no probes.
     fn functions(&self, _: &Stage<'_>) -> Functions {
         Functions::new()
     }
@@ -70,7 +70,7 @@ fn functions_of_docker(stage: &Stage<'_>, container: &Sandbox) -> Functions {
     functions
 }
 
-/// All kinds of networks. Those that have no accept rules of their own get the plugin `firewall`.
+/// Returns all kinds of networks. Networks that have no accept rules of their own get the plugin `firewall`.
 fn networks() -> Vec<Chain> {
     const ACCEPTED: [&str; 3] = ["nat", "routed", "lan"];
     let with_firewall = |chain: Chain| {
@@ -120,11 +120,11 @@ fn observe<N: Neighbour>() -> (Answers, Vec<String>) {
     (answers, problems)
 }
 
-/// What a firewall is there for: it keeps away machines that have a route to the containers.
+/// Matches the probes from outside to a container's own address, which a firewall is meant to block.
 const DIRECT_ACCESS: &str = ": outside to X";
 
-/// Checks that the neighbour changes no answer, and that nothing else is wrong. `accepted` are parts of differences
-/// that the neighbour is there for.
+/// Checks that the neighbour changes no probe's result, and that nothing else is wrong. Differences that contain a
+/// string of `accepted` are the neighbour's purpose.
 #[track_caller]
 fn assert_good_neighbours<N: Neighbour>(accepted: &[&str]) {
     let (expected, (answers, mut problems)) = thread::scope(|scope| {

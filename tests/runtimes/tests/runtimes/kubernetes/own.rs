@@ -12,7 +12,7 @@ const NETWORK: &str = include_str!("../../../../../conf-examples/10-kubelet-over
 /// The address of a service.
 const SERVICE: &str = "10.96.0.10";
 
-/// The rules of kube-proxy for a service whose only pod has an address.
+/// Returns the rules of kube-proxy for a service whose only pod has an address.
 fn service_rules(pod: &str) -> String {
     let rules = |protocol: &str| {
         let service = format!("-d {SERVICE}/32 -p {protocol} -m {protocol} --dport 80");
@@ -41,7 +41,7 @@ fn pods_reach_pods_nodes_and_services_on_all_nodes() {
     let _agents = Agents::start(&cluster);
     let network: Value = serde_json::from_str(NETWORK).expect("an example in JSON");
     for host in cluster.hosts() {
-        // The bridge has a switch of its own.
+        // The overlay's bridge has its own `nf_call_iptables` option, so the host-wide sysctl is not needed.
         host.set_sysctl("net/bridge/bridge-nf-call-iptables", "0");
     }
     let nodes: Vec<Containerd<&Host>> = cluster.hosts().map(|host| Containerd::on(&**host)).collect();

@@ -8,7 +8,7 @@ use cnm_tests::{OUTSIDE, Sandbox, UPLINK, eventually};
 use super::{PUBLISHED, prepare_network, start_podman, with_networks};
 use crate::assert_answers;
 
-/// The global addresses of a container's interface.
+/// Returns the global addresses of a container's interface.
 fn addresses(container: &Sandbox, device: &str) -> Vec<IpAddr> {
     let global = container.addresses(device).into_iter().filter(|address| address.scope == "global");
     global.map(|address| address.address.addr()).collect()

@@ -23,7 +23,7 @@ use crate::overlay::{assert_every_host_publishes, start_agent};
 /// The name of the network in both scenarios.
 const NETWORK: &str = "shop";
 
-/// The containers that have all addresses of the bridge network, with their published ports.
+/// The containers that together use all addresses of the bridge network, with their published ports.
 const CONTAINERS: [(&str, Option<u16>); 5] =
     [("web", Some(8080)), ("db", None), ("third", None), ("fourth", None), ("last", None)];
 
@@ -36,12 +36,12 @@ trait Runtime {
     fn try_start(&self, name: &str, port: Option<u16>) -> Result<(), String>;
     /// Stops and removes a container, and returns after the runtime's DEL.
     fn stop(&self, name: &str);
-    /// The network namespace of a running container.
+    /// Returns the network namespace of a running container.
     fn sandbox(&self, name: &str) -> Sandbox;
     /// Cuts the power of the host, and starts the runtime and these containers again.
     fn reboot(&self, containers: &[(&str, Option<u16>)]);
 
-    /// Checks that the runtime takes the network as usable.
+    /// Checks that the runtime considers the network usable.
     fn assert_network_is_ready(&self) {}
 
     #[track_caller]
@@ -81,7 +81,7 @@ fn lose_power(machine: &Machine<&Host>) {
     machine.shell("find /var/lib/cni -exec touch -d 2001-01-01 {} +");
 }
 
-/// The IPv4 address of a container.
+/// Returns the IPv4 address of a container.
 #[track_caller]
 fn address(sandbox: &Sandbox) -> IpAddr {
     let links = sandbox.json("ip -j -4 address show dev eth0");
@@ -89,13 +89,13 @@ fn address(sandbox: &Sandbox) -> IpAddr {
     address.unwrap_or_else(|| panic!("{} has no address: {links}", sandbox.label()))
 }
 
-/// The IPv4 addresses that the resolver returns to a container for a name.
+/// Returns the IPv4 addresses that the resolver returns to a container for a name.
 fn resolve(sandbox: &Sandbox, name: &str) -> BTreeSet<IpAddr> {
     let response = sandbox.try_run(&format!("busybox nslookup -type=a {name} 127.0.0.11")).text();
     response.lines().filter_map(|line| line.strip_prefix("Address: ")?.parse().ok()).collect()
 }
 
-/// Waits until a name has exactly these addresses. Those of other hosts arrive by gossip.
+/// Waits until a name has exactly these addresses. Addresses on other hosts arrive by gossip.
 #[track_caller]
 fn wait_for_name(sandbox: &Sandbox, name: &str, addresses: &[IpAddr]) {
     let expected: BTreeSet<IpAddr> = addresses.iter().copied().collect();
@@ -105,7 +105,7 @@ fn wait_for_name(sandbox: &Sandbox, name: &str, addresses: &[IpAddr]) {
     });
 }
 
-/// Whether a port of the first host leads another machine to port 80 of this container.
+/// Whether another machine reaches this container's port 80 through `port` on the first host.
 fn is_published(cluster: &Cluster, port: u16, sandbox: &Sandbox) -> bool {
     let _server = NamedServer::start(sandbox, 80, "container");
     let target = (cluster.host(1).address(Family::V4, 0), port).into();
@@ -220,7 +220,7 @@ fn run_overlay<R: Runtime>(cluster: &Cluster, runtimes: &[R; 2], agents: &mut Ve
         assert_status(runtime, 0);
     }
 
-    // A host without a container goes on publishing the port.
+    // A host without a container keeps publishing the port.
     containers.pop();
     second.stop("two");
     wait_for_name(&containers[0].1, "two", &[]);

@@ -18,7 +18,7 @@ pub(super) trait Engine {
     /// Stops and removes a container, if it exists.
     fn remove(&self, name: &str);
     fn restart(&self, name: &str, port: Option<u16>);
-    /// What an administrator does after a reload of the firewall. The container goes on.
+    /// What an administrator does after a reload of the firewall. The container keeps running.
     fn reload(&self, name: &str);
     fn kill(&self, name: &str);
     /// Ends all containers without DEL, and starts the runtime again.

@@ -27,13 +27,13 @@ enum Action {
 
 #[derive(Debug, Clone, Copy)]
 struct Step {
-    /// The firewall is flushed this long before the action, so that they overlap with the repair.
+    /// The firewall is flushed this long before the action, so that the action overlaps with the repair.
     flush: Option<Duration>,
     action: Action,
     container: usize,
 }
 
-/// Runs all containers, and goes on with each action at least once.
+/// Returns steps that start all containers and then perform each action at least once.
 fn random_steps() -> Vec<Step> {
     use Action::*;
     let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect(name));
@@ -104,7 +104,7 @@ impl<E: Engine> Run<'_, E> {
         }
     }
 
-    /// What works now. Panics if a port leads to another container than its own, or two have the same address.
+    /// Returns what works now. Panics if a port leads to another container than its own, or two have the same address.
     fn observe(&self) -> BTreeSet<String> {
         let (mut working, mut addresses) = (BTreeSet::new(), BTreeSet::<Ipv4Addr>::new());
         for (name, port) in CONTAINERS.into_iter().zip(self.is_running).filter_map(|(one, runs)| runs.then_some(one)) {
@@ -130,7 +130,7 @@ impl<E: Engine> Run<'_, E> {
         working
     }
 
-    /// Checks that `cnm status` fails exactly if a container has lost its port or its way out.
+    /// Checks that `cnm status` fails exactly if a container has lost its port or its outbound connectivity.
     fn assert_status(&self, working: &BTreeSet<String>) {
         let server = self.outside.echo();
         let mut running = CONTAINERS.into_iter().zip(self.is_running).filter_map(|(one, runs)| runs.then_some(one));
@@ -150,7 +150,7 @@ impl<E: Engine> Run<'_, E> {
     }
 }
 
-/// The links, rules and files of a host, without their random parts.
+/// Returns the links, rules and files of a host, without their random parts.
 fn what_is_left(machine: &Machine) -> BTreeMap<String, usize> {
     let files = "find /var/lib/cni /run -type f ( -path */cni/* -o -path /run/cnm* ) -not -name *.lock";
     let text =
@@ -167,7 +167,8 @@ fn what_is_left(machine: &Machine) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Does the work. With the `unwatched` record, the watcher runs, and each step must end at least as well.
+/// Runs the random steps. If `unwatched` has the record of a run without the watcher, this run has the watcher, and
+/// everything that worked in that run must work after the same step.
 fn work<E: Engine>(plugins: &Plugins, unwatched: Option<&Record>) -> Record {
     let engine = E::start(plugins);
     let machine = engine.machine();

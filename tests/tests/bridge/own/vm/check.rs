@@ -7,7 +7,7 @@ use super::{gateway, gateway_ports};
 use crate::ipv4_network;
 
 /// Runs ADD. Then CHECK must fail after each command `damage` with a message that contains all words, and succeed after
-/// `undo`. `PORT` is the container's bridge port, `GATE` that of the VLAN's gateway.
+/// `undo`. `PORT` is the container's bridge port, and `GATE` is the port of the VLAN's gateway.
 #[track_caller]
 fn assert_check_finds(conf: &Conf, damages: &[(&str, &str, &[&str])]) {
     let host = Host::new();

@@ -14,13 +14,13 @@ fn gateway() -> Conf {
     dual_stack_network().with("isGateway", true).with("vlan", 100)
 }
 
-/// A network in a VLAN of the bridge `br-web`.
+/// Returns a network in a VLAN of the bridge `br-web`.
 fn on_the_same_bridge(name: &str, vlan: u16) -> Conf {
     let conf = Conf::new("bridge", name).version("1.1.0").with("bridge", "br-web").with("vlan", vlan);
     conf.with("isGateway", true).subnet(&format!("10.0.{vlan}.0/24"))
 }
 
-/// The ports of `br-web` that are veth ends of VLAN gateways.
+/// Returns the ports of `br-web` that are veth ends of VLAN gateways.
 fn gateway_ports(host: &Host) -> Vec<String> {
     let is_one = |port: &String| host.link(port).json["link"].as_str().is_some_and(|peer| peer.starts_with("br-web."));
     host.ports("br-web").into_iter().filter(is_one).collect()

@@ -19,7 +19,7 @@ fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
         let result = web.call(&host, "ADD", &dns, &sandbox).with_plugins(&released).run().result();
         let old = Container { dns: dns.prev_result(&result), sandbox, result };
 
-        // nginx keeps its socket.
+        // Reuse one UDP socket across the upgrade, as nginx does.
         let client = old.sandbox.enter(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
         client.connect((web.servers[0], 53)).expect("connect");
         client.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");

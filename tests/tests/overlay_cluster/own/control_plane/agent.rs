@@ -15,7 +15,7 @@ fn packets_are_forwarded_while_an_agent_is_killed_and_started_again() {
     // A ping each 20 ms for 6 seconds, in both directions.
     let pings = [(0, 1), (1, 0)].map(|(from, to)| containers[from].sandbox.start_pings(containers[to].ip, 300, 20));
     fabric.plane.kill(fabric.cluster.host(2));
-    // Longer than other hosts wait for an unreachable host.
+    // Keep the agent down for longer than other hosts wait for an unreachable host.
     eventually("the others notice that the agent is silent", || {
         let status = fabric.plane.status(fabric.cluster.host(1));
         let silent = status["hosts"].as_array().is_some_and(|hosts| hosts.iter().any(|host| host["alive"] == false));
@@ -90,12 +90,12 @@ fn a_network_that_differs_from_that_of_other_hosts_is_refused() {
     refused(conf().without("ipam").subnet("10.95.0.0/16"), &["subnet", "10.95.0.0/16", "10.94.0.0/16", "h1"]);
 }
 
-/// The UDP port of a VXLAN device.
+/// Returns the UDP port of a VXLAN device.
 fn vxlan_port(host: &Node, device: &str) -> u64 {
     host.link(device).json["linkinfo"]["info_data"]["port"].as_u64().expect("a port")
 }
 
-/// A network that was created with its own subnet on one host has it on the others, too.
+/// A network that was created with an explicit subnet on one host gets the same subnet on the other hosts.
 #[test]
 fn a_network_is_created_like_on_the_other_hosts() {
     let cluster = Cluster::build(Plan::hosts(3));
@@ -165,7 +165,8 @@ fn the_same_command_on_each_host_creates_one_network() {
     two.assert_reaches(first);
 }
 
-/// The agents get each other's heartbeats, and the hosts answer pings. So only packets of the overlay itself show it.
+/// The agents get each other's heartbeats, and the hosts answer pings. So only packets of the overlay itself reveal the
+/// firewall.
 #[test]
 fn a_firewall_that_drops_vxlan_packets_is_reported() {
     let fabric = Fabric::<Agents>::with_hosts(3);

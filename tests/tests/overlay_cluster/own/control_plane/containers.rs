@@ -67,7 +67,7 @@ fn a_silent_container_stays_reachable_after_the_ageing_time<P: ControlPlane>() {
     let bridge = fabric.network.bridge();
     for number in [1, 2, 3] {
         let host = fabric.host(number);
-        // A second.
+        // `ageing_time` is in hundredths of a second, so this is one second.
         host.run(&format!("ip link set {bridge} type bridge ageing_time 100"));
         host.run(&format!("bridge fdb add 02:00:00:00:00:01 dev {} master dynamic", fabric.network.device()));
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::ingress::portmap;
 use super::{Container, Fabric};
 
-/// Publishes UDP ports of the hosts. The container's are lower by 5,000.
+/// Publishes a range of UDP ports on the hosts. Each container port is the host port minus 5,000.
 fn range(ports: Range<u16>) -> Conf {
     let mapping = |port| json!({"hostPort": port, "containerPort": port - 5_000, "protocol": "udp"});
     portmap("overlay").with("runtimeConfig", json!({"portMappings": ports.map(mapping).collect::<Value>()}))

@@ -1,4 +1,4 @@
-//! Hosts in a LAN that are set up like those of a user: by `cnm cluster`, with their files in the usual places.
+//! Hosts in a LAN that are set up as a user would do it: by `cnm cluster`, with their files in the usual places.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// A host without systemd, whose `/etc` can be changed.
 pub(super) struct Member {
-    /// Must be before `host`, because it runs there.
+    /// Must be declared before `host`, so that the agent ends before its namespaces.
     agent: Option<Running>,
     host: Host,
     name: String,
@@ -23,18 +23,18 @@ impl Deref for Member {
 }
 
 impl Member {
-    /// The host `hN`. It has no interface yet.
+    /// Creates the host `hN`. It has no interface yet.
     pub(super) fn new(number: u8) -> Self {
         let host = Host::new();
         host.run("mkdir /run/etc /run/etc-work");
         host.run("mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work etc /etc");
-        // The overlay shows the machine's own files again.
+        // The overlayfs on `/etc` shows the machine's own files again.
         host.run("rm -rf /etc/cni/net.d /etc/overlay-agent.toml");
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
         Self { agent: None, host, name: format!("h{number}") }
     }
 
-    /// The host `hN` at `10.1.2.(9 + N)`. The first one has created the LAN.
+    /// Returns the host `hN` at `10.1.2.(9 + N)`. The first one has created the LAN.
     pub(super) fn in_lan(lan: &Lan, number: u8) -> Self {
         let member = Self::new(number);
         lan.connect(&member, 9 + number);
@@ -61,7 +61,7 @@ impl Member {
         text
     }
 
-    /// What `cnm --json` prints, whatever its exit status is.
+    /// Returns what `cnm --json` prints, whatever its exit status is.
     pub(super) fn cnm_json(&self, line: &str) -> Value {
         serde_json::from_str(&self.try_cnm(&format!("--json {line}")).text()).unwrap_or_default()
     }
@@ -73,7 +73,7 @@ impl Member {
         eventually("the agent answers", || self.cnm_json("overlay").get("hosts").cloned().ok_or_else(String::new));
     }
 
-    /// The agent, unless it has ended.
+    /// Returns the agent, unless it has ended.
     pub(super) fn agent(&self) -> Option<&Running> {
         self.agent.as_ref().filter(|agent| agent.is_running())
     }
@@ -141,7 +141,7 @@ impl Member {
     }
 }
 
-/// Two hosts in a cluster, and their LAN. Drop the LAN first.
+/// Creates two hosts in a cluster, and their LAN. Drop the LAN first.
 pub(super) fn two_members() -> (Member, Member, Lan) {
     let mut first = Member::new(1);
     let lan = Lan::new(&first);

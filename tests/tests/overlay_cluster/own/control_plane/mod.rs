@@ -1,4 +1,4 @@
-//! Hosts that a control plane tells where containers are: `overlay-agent`, or BGP EVPN with the real FRR.
+//! Overlays with a control plane that advertises the containers: `overlay-agent`, or BGP EVPN with the real FRR.
 
 mod agent;
 mod chaos;
@@ -45,7 +45,7 @@ macro_rules! test_with_each_control_plane {
 }
 use test_with_each_control_plane;
 
-/// A program that tells the hosts where containers are.
+/// A daemon that advertises to all hosts where containers are.
 trait ControlPlane {
     const NAME: &'static str;
     /// The network's configuration, the same on all hosts.
@@ -54,7 +54,7 @@ trait ControlPlane {
     /// entry, which `cnm repair` restores ([FRR #21472](https://github.com/FRRouting/frr/issues/21472)).
     const MOVES_AT_ONCE: bool;
 
-    /// Starts it on all hosts.
+    /// Starts the control plane on all hosts.
     fn start(cluster: &Cluster) -> Self;
 }
 
@@ -80,7 +80,7 @@ impl ControlPlane for Evpn {
 
 /// A cluster whose hosts run a control plane and have an overlay network.
 struct Fabric<P> {
-    // Must be before `cluster`, because it runs in the hosts' namespaces.
+    // Must be before `cluster`, because the control plane runs in the hosts' namespaces.
     plane: P,
     cluster: Cluster,
     conf: Conf,
@@ -150,7 +150,7 @@ impl<P: ControlPlane> Fabric<P> {
         container.sandbox.delete();
     }
 
-    /// Deletes a container that moves to another host. `hosts` are those with other containers.
+    /// Deletes a container that moves to another host. `hosts` are the hosts with other containers.
     #[track_caller]
     fn delete_to_move(&self, host: usize, container: Container, hosts: &[usize]) {
         self.delete(host, container);
@@ -164,7 +164,7 @@ impl<P: ControlPlane> Fabric<P> {
         self.cluster.host(number)
     }
 
-    /// The host's own address in the network.
+    /// Returns the host's own address in the network.
     #[track_caller]
     fn gateway(&self, host: usize) -> IpAddr {
         self.host(host).addresses(self.network.bridge())[0].address.addr()

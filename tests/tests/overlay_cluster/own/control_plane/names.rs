@@ -111,7 +111,7 @@ fn names_of_a_host_that_has_left_the_network_during_a_restart_are_removed() {
     hosts.detach(1, one);
 }
 
-/// Its server, aardvark-dns, only reads the files of the networks, and only when it is told.
+/// The earlier version's DNS server, aardvark-dns, reads only the networks' files, and only after SIGHUP.
 #[test]
 fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
     let hosts = Hosts::new();
@@ -123,7 +123,7 @@ fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
     first.run("rm -r /run/cnm-dns/sandboxes");
     first.write_file("/run/cnm-dns/server.lock", "");
     first.run("/usr/lib/podman/aardvark-dns --config /run/cnm-dns/networks --port 53 run");
-    // Until it answers, SIGHUP would end it.
+    // Wait until aardvark-dns answers: before that, SIGHUP would kill it.
     hosts.assert_resolves(1, &one.sandbox, "web", &[one.ip]);
     let two = hosts.attach(2, "two", "db");
     hosts.assert_resolves(1, &one.sandbox, "db", &[two.ip]);
@@ -150,7 +150,7 @@ fn an_agent_that_waits_for_the_lock_of_the_dns_server_is_not_silent() {
         let is_free = second.try_run("flock --nonblock /run/cnm-dns.lock true").status.success();
         if is_free { Err(String::new()) } else { Ok(()) }
     });
-    // The second host's agent now wants to write this name. An agent counts as silent after 5 seconds.
+    // The second host's agent now wants to write this name. An agent counts as unreachable after 5 seconds.
     let _two = hosts.attach(1, "two", "db");
     std::thread::sleep(Duration::from_secs(7));
     let status = hosts.fabric.plane.status(first);

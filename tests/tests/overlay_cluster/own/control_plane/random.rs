@@ -1,4 +1,4 @@
-//! A random sequence of changes and failures always ends with exact tables.
+//! A random sequence of changes and failures always ends with correct FDB and neighbour tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ impl Random {
     }
 }
 
-/// The configuration of a network, the same on all hosts.
+/// Returns the configuration of a network, the same on all hosts.
 fn conf(network: u32) -> Conf {
     let conf = Conf::new("vxlan-overlay", &format!("net{network}")).with("vni", network).with("underlay", "lo");
     conf.subnet(&format!("10.{network}.0.0/16")).with_nat()
@@ -60,7 +60,7 @@ fn tables_are_exact_after_any_changes_and_failures() {
                 let Some((_, (host, network, container))) = containers.pop_first() else { continue };
                 let conf = conf(network).prev_result(&container.result);
                 cluster.host(host).del(&conf, &container.sandbox).succeeds_silently();
-                // Half of them move to another host with their address.
+                // Half of the deleted containers move to another host with their address.
                 if action == 6 {
                     let conf =
                         conf.without("prevResult").with("runtimeConfig", serde_json::json!({ "ips": [container.ip] }));
@@ -79,7 +79,7 @@ fn tables_are_exact_after_any_changes_and_failures() {
             }
             8 => {
                 agents.restart(node);
-                // The next step may be an ADD that needs it.
+                // Wait for the agent: the next step may be an ADD that needs it.
                 let _ = agents.status(node);
                 killed.remove(&host);
             }

@@ -49,7 +49,7 @@ fn assert_ports_are_shared(version: &str) {
     wait_for_closed_ports(&service, 1, 2);
     service.assert_answers(1, Family::V4, false, &["new", "old"]);
 
-    // An agent of 0.1.0 reads a record with the flag, and ignores the flag.
+    // An agent of 0.1.0 reads a record with the flag for a closed port, and ignores the flag.
     let _server = NamedServer::start(&closed.sandbox, 80, "closed");
     service.assert_answers(2, Family::V4, false, &["new", "old", "closed"]);
     service.fabric.plane.restart(service.fabric.cluster.host(2));

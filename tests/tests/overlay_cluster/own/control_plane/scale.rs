@@ -12,7 +12,7 @@ super::test_with_each_control_plane!(
     after_a_partition_all_tables_are_exact,
 );
 
-/// The numbers of all hosts.
+/// Returns the numbers of all hosts.
 fn everywhere() -> Vec<usize> {
     (1..=MOST_HOSTS).collect()
 }
@@ -24,7 +24,7 @@ fn a_new_endpoint_appears_on_24_other_hosts<P: ControlPlane>() {
     let attach = |number: usize| {
         let start = SystemTime::now();
         let container = fabric.attach(number, &format!("new{number}"));
-        // Attach the next one when all hosts know this one.
+        // Attach the next container only when all hosts know this container.
         fabric.assert_tables_exact(&everywhere());
         (number, container.mac, start)
     };
@@ -43,7 +43,7 @@ fn the_endpoints_of_a_dead_host_are_forgotten<P: ControlPlane>() {
     let containers = fabric.attach_everywhere();
     let mut alive = everywhere();
     let mut delays = Vec::new();
-    // The second one is a reflector or a seed.
+    // Host 2 is a route reflector or a seed.
     for dead in [7, 2, 19] {
         alive.retain(|number| *number != dead);
         let recorder = fabric.cluster.record_changes();

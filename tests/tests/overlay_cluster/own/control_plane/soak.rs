@@ -22,11 +22,11 @@ mod scale {
     /// How long an agent keeps the routes to unknown containers after its start.
     const STALE_TIME: Duration = Duration::from_secs(60);
 
-    /// The process id, the anonymous memory in kB, and the number of descriptors of a daemon.
+    /// Returns the process id, the anonymous memory in kB, and the number of descriptors of a daemon.
     fn measure(host: &Member, daemon: &str) -> (i32, u64, usize) {
         let process = host.processes().into_iter().find(|(_, line)| line.contains(daemon));
         let (id, _) = process.unwrap_or_else(|| panic!("{daemon} does not run"));
-        // Unlike the counters in `status`, this one is exact.
+        // Unlike the counters in `/proc/PID/status`, `smaps_rollup` is exact.
         let memory = fs::read_to_string(format!("/proc/{id}/smaps_rollup")).expect("a running process");
         let memory = memory.lines().find_map(|line| line.strip_prefix("Anonymous:")).expect("its memory");
         (
@@ -54,14 +54,14 @@ mod scale {
             host.cnm(&format!("disconnect shop {name}"));
             sandbox.delete();
             if number % 10 == 0 {
-                // Work for the watcher.
+                // Give the watcher something to repair.
                 host.run("sysctl -w net.ipv4.ip_forward=0");
             }
         }
     }
 
-    /// The links, forwarding and neighbour entries of other hosts, routes, and rules of a host, as a number of lines
-    /// each.
+    /// Returns the links, forwarding and neighbour entries of other hosts, routes, and rules of a host, as a number of
+    /// lines each.
     fn count_kernel_objects(host: &Member) -> [usize; 4] {
         ["ip -o link", "bridge fdb show dev vx94", "ip route show table all", "nft list ruleset"].map(|command| {
             host.run(command).lines().filter(|line| !line.contains("fe80") && !line.contains("ff00")).count()
@@ -75,7 +75,7 @@ mod scale {
         let _server = start_dhcp_server(&lan, 100);
         first.cnm("network create -d macvlan --ipam-driver dhcp -o parent=eth0 office");
         first.cnm("network create -d overlay --subnet 10.94.0.0/16 -o vni=94 -o ingress shop");
-        // They keep the daemons running.
+        // These containers keep the daemons running.
         let _residents =
             [first.connect("office", "desk"), first.connect("shop", "near"), second.connect("shop", "far")];
         let watcher = Watcher::start(&first, "/etc/cni/net.d");

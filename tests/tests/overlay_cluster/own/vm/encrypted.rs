@@ -13,12 +13,12 @@ use super::super::underlay::vxlan_packets;
 /// Another key than [`AGENT_KEY`].
 const NEW_KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 
-/// An encrypted network, the same on all hosts.
+/// Returns an encrypted network, the same on all hosts.
 pub(super) fn shop() -> Conf {
     Conf::new("vxlan-overlay", "shop").with("vni", 94).with("encrypted", true).subnet("10.94.0.0/16").with_nat()
 }
 
-/// Writes a configuration without an address, so that the agent follows that of the host.
+/// Writes a configuration without an address, so that the agent follows the host's address.
 #[track_caller]
 pub(super) fn configure(host: &cnm_tests::Host, name: &str, seed: &str, keys: &[&str]) {
     let text = format!("name = {name:?}\nseeds = [{seed:?}]\nkey = {keys:?}\n");
@@ -47,7 +47,8 @@ fn change_address(host: &Node, mac: &str, other: &Node) {
     assert!(!changes.lines().any(|line| line.starts_with("Deleted") && line.contains(mac)), "{changes}");
 }
 
-/// A port of a container on the second host answers on the third one, and the container sees the client's address.
+/// Checks that an ingress port of a container on the second host answers on the third one, and the container sees the
+/// client's address.
 #[track_caller]
 fn assert_port_on_every_host(cluster: &Cluster, container: &Sandbox, result: &AddResult) {
     let ports = portmap("shop").prev_result(result);
@@ -62,8 +63,8 @@ fn assert_port_on_every_host(cluster: &Cluster, container: &Sandbox, result: &Ad
     cluster.host(2).del(&ports, container).succeeds_silently();
 }
 
-/// Only other hosts may send packets through a host into the tunnels, not machines in its LAN: the receiver would take
-/// forged packets for those of the host.
+/// Only other hosts may send packets through a host into the tunnels, not machines in its LAN: the receiver would
+/// accept forged packets as coming from the host.
 #[track_caller]
 fn assert_tunnels_are_closed(host: &Node, target: &str) {
     let forwards =
@@ -107,7 +108,7 @@ fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_t
     change_address(cluster.host(2), &at_two.mac("eth0").expect("a MAC address"), cluster.host(1));
     one.assert_reaches(at_two.ip());
 
-    // The kernel would send the packets by the default route.
+    // While `cnmwg` is down, the packets must not leave in clear text by the default route.
     agents.kill(cluster.host(1));
     cluster.host(1).run("ip link set cnmwg down");
     one.assert_cannot_reach(at_two.ip());

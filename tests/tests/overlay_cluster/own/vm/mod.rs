@@ -23,7 +23,7 @@ fn assert_source_address_with_loss(from: &Sandbox, server: IpAddr, echo: &EchoSe
     eventually(&format!("{} asks {server} by UDP", from.name()), || want(from.query_udp((server, echo.port()))));
 }
 
-/// The number of packets that netem has dropped on a host's cable.
+/// Returns the number of packets that netem has dropped on a host's cable.
 #[track_caller]
 fn dropped_packets(host: &Node) -> u64 {
     let list = host.json("tc -j -s qdisc show dev up0");

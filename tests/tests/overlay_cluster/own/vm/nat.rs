@@ -12,7 +12,7 @@ const PRIVATE: &str = "192.168.1.2";
 
 /// A host behind a router with NAT.
 struct PrivateHost {
-    // Must be before `host`, because it runs there.
+    // Must be declared before `host`, so that the agent ends before its namespaces.
     agent: Option<Running>,
     host: Host,
 }
@@ -67,7 +67,7 @@ impl PrivateHost {
 /// Lets a router replace the source of packets by its own address. `masquerade` says how it chooses the port.
 #[track_caller]
 fn set_nat(router: &Node, masquerade: &str) {
-    // Like a router at home, it does not answer unknown packets: an answer would take the port of the connection.
+    // Like a home router, drop unknown packets silently: an answer would occupy the connection's port.
     let rules = format!(
         "table ip nat\ndelete table ip nat\ntable ip nat {{\n\
          chain out {{ type nat hook postrouting priority 100; oifname \"up0\" {masquerade}; }}\n\
@@ -122,7 +122,7 @@ fn two_hosts_behind_different_nats_reach_each_other_and_a_public_host() {
         let seed = public.vtep(Family::V4).to_string();
         let mut agents = Agents::configure(&cluster);
         if masquerade == "masquerade" {
-            // Not even through the public host.
+            // Block relaying through the public host, so that only a direct connection can work.
             let rule = "chain through { type filter hook forward priority 0; meta nfproto ipv6 drop; }";
             public.write_file("/run/direct.nft", format!("table inet direct {{\n{rule}\n}}\n"));
             public.run("nft -f /run/direct.nft");
@@ -143,8 +143,8 @@ fn two_hosts_behind_different_nats_reach_each_other_and_a_public_host() {
     }
 }
 
-/// They reach the public address of their seed through NAT, but each other directly. The port of WireGuard is closed,
-/// because the released version did not need it.
+/// The hosts reach the public address of their seed through NAT, but each other directly. The port of WireGuard is
+/// closed, because the released version did not need it.
 #[test]
 fn hosts_of_one_cloud_need_no_wireguard_for_networks_without_encryption() {
     require_features(&[Feature::WireGuard]);

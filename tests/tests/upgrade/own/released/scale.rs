@@ -35,7 +35,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seeds = [1, 2].map(|host| cluster.host(host).vtep(Family::V4).to_string());
     let mut versions = BTreeMap::new();
     for host in cluster.hosts() {
-        // Without `address`, the agent follows that of the host.
+        // Without `address`, the agent follows the host's address.
         let text = format!("name = {:?}\nseeds = {seeds:?}\nkey = {AGENT_KEY:?}\n", host.label());
         host.write_file("/run/overlay-agent.toml", text);
         let plugins = if host.number() % 5 == 0 { &new } else { &releases[host.number() % releases.len()] };
@@ -98,7 +98,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         }
     }
     cluster.heal();
-    // The other agents go on, so that they must correct their tables themselves.
+    // The other agents keep running, so that they must correct their tables themselves.
     stopped.iter().for_each(|number| agents.restart_with(cluster.host(*number), versions[number]));
     // An agent that did not run may have entries for the earlier address of a host. It keeps them for a minute, because
     // the host may only be unable to reach a seed.

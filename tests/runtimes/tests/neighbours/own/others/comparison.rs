@@ -15,7 +15,7 @@ const CONTAINER: &str = "10.88.0.2";
 /// A firewall, and the connections that work behind it.
 ///
 /// `friend`, `stranger` and `banned` connect to the published port, `direct` is the stranger's connection to the
-/// container's own address, and `out` one of the container.
+/// container's own address, and `out` is the container's outbound connection.
 struct Row {
     start: fn(&Machine) -> Option<Firewalld>,
     cnm: &'static str,
@@ -59,7 +59,7 @@ fn ufw_with_an_allow_list() {
     });
 }
 
-/// It accepts all redirected connections itself.
+/// firewalld accepts all redirected connections itself.
 #[test]
 fn firewalld() {
     let all = "friend stranger banned out";
@@ -159,14 +159,14 @@ fn load(host: &Machine, chains: &str) -> Option<Firewalld> {
 }
 
 fn start_ufw(host: &Machine, rule: &str) -> Option<Firewalld> {
-    // It would change sysctls of the whole machine.
+    // Otherwise ufw would change sysctls of the whole machine.
     host.run("sed -i s/^IPT_SYSCTL=.*/IPT_SYSCTL=/ /etc/default/ufw");
     host.run(&format!("ufw route {rule}"));
     host.run("ufw --force enable");
     None
 }
 
-/// It ends with the process namespace.
+/// Starts fail2ban, which ends with the PID namespace.
 fn start_fail2ban(host: &Machine) -> Option<Firewalld> {
     let jails = "[sshd]\nenabled = false\n[web]\nenabled = true\nfilter =\nbackend = polling\nlogpath = /run/web.log\n\
                  usedns = no\nignoreself = false\nbanaction = iptables-allports\nchain = FORWARD\n";
@@ -211,7 +211,8 @@ fn assert_row(row: &Row) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// The connections that work. With cnm behind a firewall that was started first, it also checks the row's changes.
+/// Returns the connections that work. With cnm behind a firewall that was started first, it also checks the row's
+/// changes.
 fn observe(row: &Row, implementation: Implementation, is_firewall_first: bool) -> String {
     let host = Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]);
     let (outside, _server) = outside_with_routes(&host);
@@ -259,7 +260,7 @@ fn wait_for_watcher(host: &Machine) {
 /// Name, client, address and port of each connection.
 type Questions<'a> = [(&'a str, &'a Namespace, &'a str, u16); 5];
 
-/// The names of the connections that work.
+/// Returns the names of the connections that work.
 fn ask_all(questions: Questions<'_>) -> String {
     thread::scope(|scope| {
         let asked = questions.map(|(name, from, address, port)| {

@@ -22,7 +22,7 @@ impl Neighbour for Docker {
         let host = stage.host;
         let run = |line: &str| host.run_with_env(&[], "sh", &["-ec", line]);
         let options = "--exec-root=/run/docker --data-root=/run/docker-data --storage-driver=vfs";
-        // It ends with the process namespace.
+        // dockerd ends with the PID namespace.
         let _ = run(&format!("dockerd {options} >/run/docker.log 2>&1 &")).expect_success();
         eventually("Docker answers", || {
             let asked = run("docker info");

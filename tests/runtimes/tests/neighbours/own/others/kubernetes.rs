@@ -53,7 +53,7 @@ struct KubeProxy {
 
 impl Neighbour for KubeProxy {
     fn start(stage: &Stage<'_>) -> Self {
-        // That of the first container.
+        // Use the port that the first container publishes.
         let port = first_port("web") + 10;
         stage.host.write_file("/run/kube-proxy", rules(port));
         stage.host.run("iptables-restore --noflush /run/kube-proxy");

@@ -7,7 +7,7 @@ use cnm_tests::{FakeDnsServer, OUTSIDE, Root, Running, UPLINK, eventually};
 
 use crate::own::{Functions, Neighbour, Stage, assert_good_neighbours};
 
-/// The port of the first container.
+/// Returns the port of the first container.
 fn port() -> u16 {
     first_port("web") + 10
 }

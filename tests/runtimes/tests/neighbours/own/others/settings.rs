@@ -18,7 +18,7 @@ fn containers_are_connected_with_a_reverse_path_filter() {
     assert_good_neighbours::<ReversePathFilter>(&[]);
 }
 
-/// Docker and Kubernetes enable it: frames inside of a bridge pass the rules for IP packets, too.
+/// `bridge-nf-call-iptables`, which Docker and Kubernetes enable: bridged frames pass the IP firewall rules, too.
 struct BridgeFilter;
 
 impl Neighbour for BridgeFilter {

@@ -1,4 +1,4 @@
-//! Compares the DNS responses in a container of Docker's own bridge network with those in a bridge network of cnm.
+//! Compares the DNS responses in a container of Docker's own bridge network with the responses in cnm's bridge network.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::thread;
@@ -14,7 +14,8 @@ use Expected::{Different, Same};
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 /// The host's upstream servers. Nobody listens at the first one.
 const UPSTREAM: [&str; 3] = ["127.0.0.52", "127.0.0.53", "127.0.0.54"];
-/// The containers of both networks: the last byte of the address, the name and the aliases. The first one asks.
+/// The containers of both networks: the last byte of the address, the name and the aliases. The first container sends
+/// the queries.
 const CONTAINERS: [(u8, &str, &[&str]); 3] =
     [(10, "client", &[]), (11, "web", &["pool", "mail.example.com"]), (12, "MixedCase", &["pool", "under_score"])];
 
@@ -98,7 +99,7 @@ const FAILING_SERVERS: &[Case] = &[
     ),
 ];
 
-/// A container that asks, and the subnets of its network: 10.`number`.0.0/24 and fd00:`number`::/64.
+/// A container that sends queries, and the subnets of its network: 10.`number`.0.0/24 and fd00:`number`::/64.
 struct Client {
     sandbox: Sandbox,
     number: u8,
@@ -118,7 +119,7 @@ fn responses_differ_from_those_of_docker_only_as_listed() {
     for transport in TRANSPORTS {
         unlisted.extend(NAMES.iter().filter_map(|case| compare(&clients, case, transport)));
     }
-    // At the same time, because each waits for seconds.
+    // Run the cases in parallel, because each waits for seconds.
     thread::scope(|scope| {
         let cases = TRANSPORTS.into_iter().flat_map(|by| FAILING_SERVERS.iter().map(move |case| (case, by)));
         let clients = &clients;
@@ -127,7 +128,7 @@ fn responses_differ_from_those_of_docker_only_as_listed() {
     });
     assert!(unlisted.is_empty(), "{}", unlisted.join("\n"));
 
-    // These differ for all names of containers.
+    // For container names, Docker and cnm differ in the TTL and in the authoritative flag.
     let header = |client: &Client| {
         let response = client.ask("web", TYPE::A, Transport::Udp);
         let packet = Packet::parse(&response).expect("a valid response");
@@ -190,8 +191,8 @@ impl Client {
     }
 }
 
-/// The error of a response, or its sorted records: `v4:11` for a container's address, `upstream` for what an upstream
-/// server has sent, or a name.
+/// Returns the error of a response, or its sorted records: `v4:11` for a container's address, `upstream` for what an
+/// upstream server has sent, or a name.
 fn describe(response: &[u8]) -> String {
     let packet = Packet::parse(response).expect("a valid response");
     if packet.rcode() != RCODE::NoError {

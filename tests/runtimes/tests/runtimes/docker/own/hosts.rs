@@ -14,7 +14,7 @@ use crate::overlay::start_agent;
 fn the_same_command_on_each_host_creates_one_network() {
     let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_docker()));
     let _configured = Agents::configure(&cluster);
-    // They end with the PID namespaces of `hosts`, so they must be dropped later.
+    // The agents end with the PID namespaces of `hosts`, so `agents` must be dropped after `hosts`.
     let mut agents: Vec<Running> = Vec::new();
     let hosts: Vec<(String, Docker<&Host>)> =
         cluster.hosts().map(|host| (format!("web{}", host.number()), Docker::start(&**host))).collect();
@@ -23,7 +23,7 @@ fn the_same_command_on_each_host_creates_one_network() {
         docker.command(CREATE);
     }
     let run = |(name, docker): &(String, Docker<&Host>)| {
-        // The gateway of the own host works, too, and that of another one.
+        // The gateway address of the container's own host works as DNS server, too, and so does another host's gateway.
         let server = match name.as_str() {
             "web1" => DNS,
             _ => "10.94.2.1",
@@ -50,7 +50,7 @@ fn the_same_command_on_each_host_creates_one_network() {
     let _ = assert_answers(first, (&target, 8080));
     drop((echo, containers));
 
-    // The first container of a host asks at once.
+    // A host's first container can resolve names right after its start.
     let (name, docker) = &hosts[2];
     docker.command(&format!("rm --force {name}"));
     for server in [DNS, DNS, "10.94.3.1"] {

@@ -18,7 +18,7 @@ const CREATE: &str = "network create -d cnm-overlay --ipam-driver cnm-overlay --
 /// The value of `--dns` on every host.
 const DNS: &str = "169.254.53.53";
 
-/// The address of a container in the network.
+/// Returns the address of a container in the network.
 #[track_caller]
 fn address<H: Deref<Target = Host>>(docker: &Docker<H>, container: &str) -> IpAddr {
     let endpoint = docker.endpoint(container, "shop");

@@ -84,7 +84,7 @@ fn docker_and_cnm_manage_the_same_containers() {
     let taken = docker.try_command("run --rm --network shop --ip 10.94.77.9 busybox sleep 1");
     assert!(taken.error_text().contains("10.94.77.9 belongs to the container two"), "{}", taken.error_text());
 
-    // Published ports are those of Docker.
+    // Docker itself publishes the ports.
     let _echo = one.echo_on(80);
     assert_answers(&outside, ("198.51.100.1", 8080));
     assert_no_answer(&outside, ("198.51.100.1", 8081));
@@ -103,7 +103,7 @@ fn docker_and_cnm_manage_the_same_containers() {
     // Several containers at the same time.
     let group = docker.control_group();
     let run = format!("docker run --detach --cgroup-parent={group} --network shop busybox sleep 100000");
-    // `cnm prune` must not take them for deleted ones.
+    // `cnm prune` must not mistake Docker's containers for deleted ones.
     let prune = format!("{} prune shop", docker.plugins().program("cnm").display());
     let start = format!("(for _ in $(seq 8); do {run} & done; wait; touch /run/started) &");
     let ids = docker
@@ -116,7 +116,7 @@ fn docker_and_cnm_manage_the_same_containers() {
     addresses.into_iter().for_each(|address| assert_reaches(&one, address));
     docker.command(&format!("rm --force {}", ids.replace('\n', " ")));
 
-    // A container in two of our networks, and with a new name.
+    // A container in two of cnm's networks, and with a new name.
     docker.command(&CREATE.replace("shop", "back").replace("10.94", "10.95"));
     docker.command("network connect back two");
     docker.cnm("check back two");
@@ -125,7 +125,7 @@ fn docker_and_cnm_manage_the_same_containers() {
     docker.cnm("check shop second");
     assert!(docker.command("exec one nslookup -type=a second 10.94.1.1").contains("10.94.77.9"));
 
-    // Docker forgets its network also if the driver refuses.
+    // Docker forgets its network even if the driver refuses.
     let _sandbox = docker.sandbox("other");
     docker.cnm("connect shop other");
     docker.command("rm --force one second three");

@@ -3,7 +3,7 @@
 
 use cnm_runtime_tests::Podman;
 
-/// What `nslookup` prints in a container.
+/// Returns what `nslookup` prints in a container.
 #[track_caller]
 fn resolve(podman: &Podman, container: &str, name: &str) -> String {
     podman.try_command(&format!("exec {container} nslookup {name}")).text()

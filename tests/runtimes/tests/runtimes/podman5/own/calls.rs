@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// How many other containers the host has, so that `teardown` needs some time.
 const OTHERS: usize = 50;
 
-/// A host with the driver, and a container's network namespace.
+/// Creates a host with the driver, and a container's network namespace.
 fn prepare() -> (Host, Sandbox) {
     let host = Host::new();
     host.run("mkdir -p /run/drivers");
@@ -121,7 +121,7 @@ fn a_route_without_a_gateway_is_created_and_deleted() {
     }
 }
 
-/// podman's interface for Docker passes labels, but no options, and says that the network has no DNS server.
+/// podman's Docker-compatible API passes labels, but no options, and says that the network has no DNS server.
 #[test]
 fn networks_of_docker_compose_have_names_and_options() {
     let (host, _sandbox) = prepare();

@@ -1,4 +1,4 @@
-//! `docker compose` with podman's interface for Docker's programs.
+//! `docker compose` with podman's Docker-compatible API.
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, Root, eventually};
@@ -9,7 +9,7 @@ const SOCKET: &str = "/run/podman.sock";
 
 #[test]
 fn services_of_docker_compose_use_our_bridge() {
-    // It is declared first, because the machine must be dropped before it: that ends all processes.
+    // Declare the service first, so that the machine is dropped before it and ends all processes.
     let _service;
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::debian_13())));
     _service = podman.start_command(&format!("system service --time 0 unix://{SOCKET}"));

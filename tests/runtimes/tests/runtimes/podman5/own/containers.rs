@@ -1,4 +1,4 @@
-//! Containers on networks of our drivers.
+//! Containers on networks of cnm's drivers.
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, OUTSIDE, Root, UPLINK, eventually};
@@ -55,7 +55,7 @@ fn addresses_and_interface_names_can_be_chosen() {
 fn containers_are_connected_and_disconnected_while_they_run() {
     let (podman, _outside, _) = with_bridge("--subnet 10.89.42.0/24");
     podman.command("network create -d cnm-bridge --subnet 10.89.43.0/24 db");
-    // podman's own driver and ours for the same container.
+    // One container uses both podman's own driver and cnm's driver.
     podman.command("network create --subnet 10.89.44.0/24 builtin");
     let container = podman.run_container("one", "--network web --network builtin");
     // host-local keeps the directory of a network that was used.

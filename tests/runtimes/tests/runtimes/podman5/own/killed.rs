@@ -5,8 +5,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 use super::with_bridge;
 
-/// Commands that kill the process that executes the plugins, the one that netavark has started, and netavark; and what
-/// podman says.
+/// Commands that each kill one process, with podman's error: the process that executes the plugins, the driver process
+/// that netavark has started, and netavark itself.
 const KILLED: [(&str, &str); 3] = [
     ("kill -9 $PPID", "the driver was killed"),
     ("read -r _ _ _ pid _ </proc/$PPID/stat; kill -9 $pid", "killed by signal"),

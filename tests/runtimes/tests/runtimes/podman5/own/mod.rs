@@ -26,7 +26,7 @@ fn with_bridge(options: &str) -> (Podman, Sandbox, Snapshot) {
     (podman, outside, before)
 }
 
-/// What `podman inspect` shows of a container's network.
+/// Returns what `podman inspect` shows of a container's network.
 fn attachment(podman: &Podman, container: &str, network: &str) -> Value {
     podman.inspect(container)["NetworkSettings"]["Networks"][network].clone()
 }

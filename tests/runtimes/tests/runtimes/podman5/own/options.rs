@@ -1,10 +1,10 @@
-//! Options of podman's own drivers, with ours.
+//! The options of podman's own drivers, used with cnm's drivers.
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, Root, Sandbox};
 use serde_json::json;
 
-/// The metrics of a container's default routes.
+/// Returns the metrics of a container's default routes.
 fn metrics(container: &Sandbox) -> Vec<u64> {
     let routes = container.json("ip -j route show default");
     routes.as_array().expect("a list").iter().map(|route| route["metric"].as_u64().unwrap_or_default()).collect()

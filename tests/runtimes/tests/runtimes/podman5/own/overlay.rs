@@ -9,7 +9,7 @@ use cnm_tests::{Host, Root, Running, Sandbox, eventually};
 
 use crate::overlay::{assert_every_host_publishes, start_agent};
 
-/// The address that podman shows of a container.
+/// Returns the address that podman shows of a container.
 fn address(podman: &Podman<&Host>, container: &str) -> IpAddr {
     let network = podman.inspect(container)["NetworkSettings"]["Networks"]["shop"].clone();
     network["IPAddress"].as_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("no address: {network}"))
@@ -19,7 +19,7 @@ fn address(podman: &Podman<&Host>, container: &str) -> IpAddr {
 fn the_same_command_on_each_host_creates_one_network() {
     let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_podman()));
     let _configured = Agents::configure(&cluster);
-    // They end with the PID namespaces of `hosts`, so they must be dropped later.
+    // The agents end with the PID namespaces of `hosts`, so `agents` must be dropped after `hosts`.
     let mut agents: Vec<Running> = Vec::new();
     let hosts: Vec<(String, Podman<&Host>)> =
         cluster.hosts().map(|host| (format!("web{}", host.number()), Podman::with_netavark(&**host))).collect();

@@ -39,7 +39,7 @@ fn host_binding_has_no_effect() {
     podman.command("rm --force --time 0 one");
 }
 
-/// With the kernel's default of 1500, transfers take ten times as long.
+/// With the kernel's default MTU of 1500, transfers take ten times as long.
 #[test]
 fn a_new_network_has_the_mtu_of_the_way_out() {
     let podman = RootlessPodman::new();
@@ -50,9 +50,9 @@ fn a_new_network_has_the_mtu_of_the_way_out() {
     };
     podman.command("network create -d cnm-bridge --subnet 10.89.72.0/24 web");
     podman.command("network create -d cnm-bridge --subnet 10.89.73.0/24 -o mtu=1400 small");
-    // The default of pasta, which connects podman's network namespace with that of the host.
+    // 65520 is the default MTU of pasta, which connects podman's network namespace to the host.
     assert_eq!((mtu("web"), mtu("small")), (65520, 1400));
-    // As an earlier version has saved it.
+    // Rewrite the network's file as an earlier cnm version saved it.
     let file = "/home/joe/.local/share/containers/storage/networks/web.json";
     let saved = podman.read_file(file).expect("the network");
     let mut network: serde_json::Value = serde_json::from_str(&saved).expect("JSON");

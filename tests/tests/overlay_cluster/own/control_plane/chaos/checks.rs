@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::world::{Container, INGRESS_PORTS, Machine, NETWORKS, PORT, System, World};
 
-/// How long the cluster may need. An agent keeps what its previous process has written for a minute.
+/// How long the cluster may need to converge. An agent keeps what its previous process has written for a minute.
 const PATIENCE: Duration = Duration::from_secs(100);
 const RESOLVER: [u8; 4] = [127, 0, 0, 11];
 
@@ -29,8 +29,8 @@ pub(super) fn settle(what: &str, check: impl Fn() -> Vec<String>) {
     }
 }
 
-/// Each host knows all others once. One that has a network reports it exactly if another one differs, and all that lack
-/// it would get the same.
+/// Checks that each host lists every other host once, that a host reports its network exactly if another host defines
+/// it differently, and that all hosts without the network would get the same definition.
 pub(super) fn definitions(world: &World) -> Vec<String> {
     let mut found = Vec::new();
     for (machine, system) in world.systems() {
@@ -68,7 +68,7 @@ pub(super) fn definitions(world: &World) -> Vec<String> {
     found
 }
 
-/// No address exists twice, and no kernel has an entry for a container that does not exist.
+/// Checks that no address exists twice, and no kernel has an entry for a container that does not exist.
 pub(super) fn tables(world: &World) -> Vec<String> {
     let (mut found, mut owners) = (Vec::new(), BTreeMap::new());
     let mut macs = BTreeSet::from(["00:00:00:00:00:00".to_owned()]);
@@ -98,7 +98,8 @@ pub(super) fn tables(world: &World) -> Vec<String> {
     found
 }
 
-/// Containers reach and find exactly those of their networks, and clients the published ports.
+/// Checks that containers reach and resolve exactly the containers of their networks, and that clients reach the
+/// published ports.
 pub(super) fn traffic(world: &World) -> Vec<String> {
     let all: Vec<&Container> = world.containers().collect();
     let removed: Vec<&str> = world.removed.iter().map(|container| container.name.as_str()).collect();
@@ -120,7 +121,7 @@ pub(super) fn traffic(world: &World) -> Vec<String> {
             let mut answers =
                 (0..count).map(|_| ask_patiently(&world.lan, SocketAddr::new(machine.address(), port), udp));
             let is_right = |answer: &String| {
-                // The kernel limits how often it refuses UDP packets.
+                // The kernel rate-limits the ICMP errors for a closed UDP port.
                 let is_closed = answer.contains("refused") || (udp && answer == "no answer");
                 if wanted.is_empty() { is_closed } else { wanted.contains(&responder(answer)) }
             };
@@ -172,7 +173,7 @@ fn check_name<'a>(client: &Container, name: &str, wanted: impl IntoIterator<Item
     (found != wanted).then(|| format!("{} resolves {name} to {answer:?}, not {wanted:?}", client.sandbox.name()))
 }
 
-/// No host reports a problem.
+/// Checks that no host reports a problem.
 pub(super) fn statuses(world: &World) -> Vec<String> {
     let of_host = |(machine, system): (&Machine, &System)| {
         problems(system).iter().map(|text| format!("{}: {text}", machine.name)).collect::<Vec<_>>()
@@ -180,7 +181,8 @@ pub(super) fn statuses(world: &World) -> Vec<String> {
     world.systems().flat_map(of_host).collect()
 }
 
-/// Each host with containers reports that it is cut off from the containers of other hosts, if there are any.
+/// Checks that each host with containers reports that it is cut off from the containers of other hosts, if there are
+/// any.
 pub(super) fn statuses_in_isolation(world: &World) -> Vec<String> {
     let uses =
         |system: &System, network| system.containers.iter().any(|one| one.endpoints.addresses.contains_key(network));
@@ -194,7 +196,7 @@ pub(super) fn statuses_in_isolation(world: &World) -> Vec<String> {
     silent.map(|(machine, _)| format!("{} reports no problem", machine.name)).collect()
 }
 
-/// No host has anything of the networks.
+/// Checks that no host has any state of the removed networks.
 pub(super) fn leftovers(world: &World) -> Vec<String> {
     let mut found = Vec::new();
     for (machine, system) in world.systems() {
@@ -218,7 +220,7 @@ pub(super) fn leftovers(world: &World) -> Vec<String> {
     found
 }
 
-/// What `cnm status` reports.
+/// Returns what `cnm status` reports.
 fn problems(system: &System) -> Vec<String> {
     let report = system.cnm_json("status");
     report["problems"].as_array().map_or_else(
@@ -227,7 +229,7 @@ fn problems(system: &System) -> Vec<String> {
     )
 }
 
-/// The name in the answer of a container.
+/// Returns the name in the answer of a container.
 fn responder(answer: &str) -> &str {
     answer.split(' ').next().unwrap_or_default()
 }

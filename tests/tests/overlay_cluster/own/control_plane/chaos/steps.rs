@@ -20,7 +20,7 @@ enum Step {
     /// A container ends without DEL.
     Crash,
     Create,
-    /// Removes a network, and creates it in the other way.
+    /// Removes a network, and creates it with its other set of flags.
     Change,
     Remove,
     Kill,
@@ -108,7 +108,7 @@ fn perform(world: &mut World, step: Step, random: &mut Random) {
     }
 }
 
-/// Performs the steps that concern machines, daemons and the LAN.
+/// Performs the steps that disturb or restore machines, daemons and the LAN.
 #[expect(clippy::disallowed_methods, reason = "a pause is one of the steps")]
 fn break_or_mend(world: &mut World, step: Step, host: usize, number: usize) {
     let World { machines, removed, lan, .. } = world;
@@ -160,7 +160,7 @@ fn harm(system: &mut System, step: Step, number: usize) {
         (Step::Kill, 0) => system.kill_processes("cnm-resolver"),
         (Step::Kill, 1) => system.kill_processes("repair --watch"),
         (Step::Kill, _) => system.member.kill_agent(),
-        // Not for long, because each ADD waits for the resolver.
+        // Freeze the resolver only briefly, because each ADD waits for it.
         (Step::Freeze, 0) => {
             for (id, _) in system.processes().into_iter().filter(|(_, line)| line.contains("cnm-resolver")) {
                 let script = format!("kill -STOP {id} && sleep 4 && kill -CONT {id}");
@@ -259,7 +259,7 @@ fn leave(system: &mut System, removed: &mut Vec<Endpoints>) {
     system.attempt("cluster leave");
 }
 
-/// Makes all machines run, reach each other, and be members.
+/// Ends all faults, so that every machine runs, is reachable and is a cluster member.
 pub(super) fn end_faults(world: &mut World) {
     for step in [Step::Heal, Step::Thaw, Step::SwitchOn, Step::Join] {
         break_or_mend(world, step, 0, 0);
@@ -267,8 +267,8 @@ pub(super) fn end_faults(world: &mut World) {
     }
 }
 
-/// Follows the advice of `cnm status`: hosts that differ from the first one create the network again, like it.
-/// A network that no host has is created again.
+/// Follows the advice of `cnm status`: hosts whose definition differs recreate the network with the first host's
+/// definition. A network that no host has is created again.
 pub(super) fn correct_definitions(world: &mut World) {
     for network in &NETWORKS {
         let name = network.name;
@@ -281,15 +281,16 @@ pub(super) fn correct_definitions(world: &mut World) {
             system.cnm(&format!("network rm --force {name}"));
         }
         for system in wrong {
-            // It is refused until this host has heard that the others have removed theirs.
+            // `network create` is refused until this host has learned that the other hosts have removed their
+            // definitions.
             let line = format!("network create -d overlay {} {name}", network.flags[first.unwrap_or_default()]);
             eventually("the network is created again", || system.attempt(&line).ok_or_else(|| line.clone()));
         }
     }
 }
 
-/// Stops the containers whose address the user has requested while another host could not say that it has it. `cnm
-/// status` must report each.
+/// Stops the containers whose static IP was assigned while another host that uses the address could not advertise it.
+/// `cnm status` must report each of them.
 pub(super) fn correct_requested_addresses(world: &mut World) {
     let all: Vec<Endpoints> = world.containers().map(|container| container.endpoints.clone()).collect();
     let ipv4 = |one: &Endpoints| -> Vec<IpAddr> { one.addresses.values().map(|addresses| addresses[0]).collect() };

@@ -13,19 +13,19 @@ use crate::own::control_plane::members::Member;
 
 /// The port on which containers answer each other, and the one that they publish.
 pub(super) const PORT: u16 = 80;
-/// The ports of all hosts in the network with `ingress`.
+/// The ingress ports, which every host publishes.
 pub(super) const INGRESS_PORTS: [u16; 2] = [8080, 8081];
 const CONFIGURATION: &str = "/etc/overlay-agent.toml";
 
-/// A network that can be created in two ways.
+/// A network that can be created with either of two sets of flags.
 pub(super) struct Network {
     pub(super) name: &'static str,
     pub(super) flags: [&'static str; 2],
-    /// What only the file of the second way contains.
+    /// A string that is in the network's file only with the second set of flags.
     mark: &'static str,
 }
 
-/// The first one has `ingress`, and the last one is internal.
+/// The test's networks. The first has `ingress`, and the last is internal.
 pub(super) const NETWORKS: [Network; 3] = [
     Network {
         name: "red",
@@ -56,12 +56,12 @@ pub(super) struct World {
 pub(super) struct Machine {
     pub(super) name: String,
     number: u8,
-    /// The last part of its address.
+    /// The last byte of the machine's address.
     pub(super) last: u8,
     pub(super) has_moved: bool,
-    /// `None` while it is switched off.
+    /// The running system. `None` while the machine is switched off.
     pub(super) system: Option<System>,
-    /// An archive of its files while it is switched off.
+    /// An archive of the machine's files while it is switched off.
     disk: Vec<u8>,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct System {
 
 pub(super) struct Container {
     pub(super) endpoints: Endpoints,
-    /// Must be before `sandbox`, because it runs there.
+    /// Must be declared before `sandbox`, so that the server ends before its namespace.
     _server: NamedServer,
     pub(super) sandbox: Sandbox,
 }
@@ -86,15 +86,15 @@ pub(super) struct Container {
 #[derive(Debug, Clone)]
 pub(super) struct Endpoints {
     pub(super) name: String,
-    /// By the names of its networks. The IPv4 address is first.
+    /// The container's addresses by network name. The IPv4 address is first.
     pub(super) addresses: BTreeMap<&'static str, Vec<IpAddr>>,
     pub(super) ingress_port: Option<u16>,
-    /// Whether the user has chosen its address.
+    /// Whether the user has chosen the container's address.
     pub(super) is_requested: bool,
 }
 
 impl World {
-    /// A cluster without networks.
+    /// Creates a cluster without networks.
     pub(super) fn new(count: usize) -> Self {
         let lan = Host::new();
         lan.ip_batch(&["link add lan address 02:00:00:00:00:fe up type bridge", "address add 192.0.2.254/24 dev lan"]);
@@ -117,7 +117,7 @@ impl World {
         world
     }
 
-    /// The machines that run.
+    /// Returns the machines that run.
     pub(super) fn systems(&self) -> impl Iterator<Item = (&Machine, &System)> {
         self.machines.iter().filter_map(|machine| Some((machine, machine.system.as_ref()?)))
     }
@@ -172,7 +172,7 @@ impl Machine {
         self.set_address(lan);
     }
 
-    /// Cuts the power. Returns the containers that it had.
+    /// Cuts the power. Returns the containers that the machine had.
     pub(super) fn switch_off(&mut self, lan: &Host) -> Vec<Endpoints> {
         let Some(mut system) = self.system.take() else { return Vec::new() };
         lan.run(&format!("ip link delete {}", self.name));
@@ -197,7 +197,7 @@ impl System {
         self.read_file(CONFIGURATION).is_some()
     }
 
-    /// In which way this host has created a network. `None` if it has not.
+    /// Returns the index of the flags with which this host has created a network, or `None` if it lacks the network.
     pub(super) fn way_of(&self, network: &Network) -> Option<usize> {
         let file = self.read_file(&format!("/etc/cni/net.d/zz-{}.conflist", network.name))?;
         Some(file.contains(network.mark).into())
@@ -257,7 +257,8 @@ impl System {
     /// Deletes the sandbox of a container without DEL.
     pub(super) fn destroy(&self, Container { endpoints, _server: server, sandbox }: Container) -> Endpoints {
         drop(server);
-        // Not `Host::delete`, which waits for the namespace's id: the watcher soon makes the kernel give it to another.
+        // Do not use `Host::delete`, which waits until the netns id is free: with the watcher running, the kernel soon
+        // reuses the id.
         sandbox.delete();
         endpoints
     }
@@ -271,7 +272,7 @@ impl System {
         });
     }
 
-    /// Lets frozen daemons go on.
+    /// Resumes the frozen daemons.
     pub(super) fn thaw(&mut self) {
         self.agent().into_iter().chain(&self.watcher).for_each(|daemon| daemon.signal(Signal::SIGCONT));
         self.is_frozen = false;

@@ -11,11 +11,11 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use crate::own::control_plane::names::Hosts;
 
-/// Longer than a near host has to answer a ping.
+/// A round-trip time that is longer than the ping timeout for a nearby host.
 const ROUND_TRIP: Duration = Duration::from_millis(1300);
 
-/// Answers the pings of a host late, in place of its kernel, as long as the result exists. netem would need a virtual
-/// machine.
+/// Answers the pings of a host late, in place of its kernel, until the returned socket is dropped. netem would need a
+/// virtual machine.
 fn delay_pings(host: &Node) -> Arc<UdpSocket> {
     host.set_sysctl("net/ipv4/icmp_echo_ignore_all", "1");
     host.run("iptables -A OUTPUT -p icmp --icmp-type destination-unreachable -j DROP");
@@ -40,7 +40,7 @@ fn delay_pings(host: &Node) -> Arc<UdpSocket> {
     socket
 }
 
-/// The reply to an ICMP message, if it is an echo request.
+/// Returns the reply to an ICMP message, if it is an echo request.
 fn echo_reply(request: &[u8]) -> Option<Vec<u8>> {
     let &[8, 0, high, low, ref rest @ ..] = request else { return None };
     // The type is lower by 8, so the checksum is higher.

@@ -9,7 +9,7 @@ use crate::own::control_plane::Fabric;
 use crate::own::control_plane::ingress::PORT;
 use crate::own::control_plane::ingress::faults::{assert_answers, port_of, start};
 
-/// Like a security group that opens only the documented UDP ports.
+/// Drops ICMP between the hosts, like a security group that opens only the documented UDP ports.
 fn drop_icmp(fabric: &Fabric<Agents>) {
     for host in fabric.cluster.hosts() {
         host.run(&format!("iptables -A INPUT -i {} -p icmp -j DROP", host.uplink(0)));

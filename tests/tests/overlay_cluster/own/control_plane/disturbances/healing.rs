@@ -26,7 +26,7 @@ pub(crate) fn start_dhcp_server(lan: &Lan, first: u8) -> Running {
 struct Site<'a> {
     hosts: [&'a Member; 2],
     lan: &'a Lan,
-    /// In the bridge network, in the macvlan network, and in the overlay.
+    /// The containers in the bridge network, the macvlan network and the overlay.
     containers: [Sandbox; 3],
     /// The container on the second host.
     remote: IpAddr,
@@ -85,7 +85,7 @@ impl Site<'_> {
     }
 }
 
-/// `CNM_TEST_SEED` selects another order. It prints how long each outage has lasted.
+/// `CNM_TEST_SEED` selects another order of the disturbances. The test prints how long each outage lasted.
 #[test]
 fn every_connection_works_again_after_each_disturbance() {
     let (first, second, lan) = two_members();

@@ -1,4 +1,4 @@
-//! Other programs on a host that hinder an overlay are named.
+//! cnm reports other programs on a host that interfere with an overlay.
 
 use crate::own::control_plane::members::two_members;
 

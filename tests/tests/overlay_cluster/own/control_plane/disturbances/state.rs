@@ -16,7 +16,7 @@ struct Fault {
 }
 
 const FAULTS: [Fault; 4] = [
-    // As under the systemd unit of 0.1.0-beta. The plugins do not run in it, so they can write their directory.
+    // As under the systemd unit of 0.1.0-beta. The plugins do not run in that unit, so they can write their directory.
     Fault {
         cause: "mkdir -p networks; mount -t tmpfs none networks; mount -o remount,bind,ro /var/lib/cni",
         cure: "mount -o remount,bind,rw /var/lib/cni",
@@ -82,7 +82,8 @@ fn hosts_keep_their_subnets_without_a_state_directory_and_save_them_later() {
         assert_eq!(log.lines().filter(|line| line.contains(DIRECTORY)).count(), 1, "{log}");
     }
 
-    // With the last container, the kernel forgets the host subnet and the gateway. ADD finds them without the agent.
+    // When the last container is deleted, the kernel forgets the host subnet and the gateway. ADD finds them without
+    // the agent.
     for (host, (sandbox, result)) in cluster.hosts().zip(&first) {
         host.del(&conf().prev_result(result), sandbox).succeeds_silently();
         agents.restart(host);
@@ -123,7 +124,8 @@ fn a_host_without_a_state_directory_keeps_its_id_after_a_reboot_and_releases_a_r
     agents.wait_for_hosts(host, 1);
     assert_eq!(host.read_file(&format!("{FALLBACK}/id")), Some(id));
 
-    // `cnm network rm` deletes the network's file. The other host sees in its saved hosts what this one has claimed.
+    // `cnm network rm` deletes the network's file. The other host saves this host's claims in its state, where the test
+    // reads them.
     let wait_for_claim = |exists: bool| {
         eventually(&format!("the claim exists: {exists}"), || {
             agents.reload(cluster.host(2));

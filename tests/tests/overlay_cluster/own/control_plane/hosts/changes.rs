@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::own::control_plane::Fabric;
 
-/// What `cnm overlay` of a host shows about another one.
+/// Returns what `cnm overlay` of a host shows about another one.
 fn shown(agents: &Agents, host: &Node, name: &str) -> Value {
     let status = agents.status(host);
     let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
@@ -52,7 +52,7 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
     assert_eq!(result.ip().to_string(), "10.94.2.3", "the host keeps its part");
 }
 
-/// As if a DHCP server had given it the address.
+/// The new host has the dead host's address, as if a DHCP server had reassigned it.
 #[test]
 fn a_new_host_with_the_address_of_a_dead_one_gets_another_part_and_another_mac_address() {
     let mut cluster = Cluster::build(Plan::hosts(2).switched());

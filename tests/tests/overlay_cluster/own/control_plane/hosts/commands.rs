@@ -42,7 +42,7 @@ fn two_commands_make_a_cluster_and_its_overlay_is_created_once() {
     db.assert_resolves([127, 0, 0, 11].into(), "web", &[web]);
     wait_until_reached(&db, web, "the containers are connected");
 
-    // What is different on each host is not copied.
+    // Host-specific options such as `--ip-range` are not copied to other hosts.
     first.cnm("network create -d overlay --subnet 10.95.0.0/16 --ip-range 10.95.1.0/24 ranged");
     second.wait_for_network("ranged");
     assert!(second.cnm_fails("connect ranged db").contains("with the same command or file"));

@@ -1,4 +1,4 @@
-//! The key of the cluster, and its replacement.
+//! The cluster's key, and its rotation.
 
 use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Plan};
 
@@ -51,7 +51,7 @@ fn an_agent_needs_a_key() {
     assert!(text.contains("did you mean `seeds`"), "{text}");
 }
 
-/// It still answers pings, like a host whose agent is only stopped.
+/// The host with the old key still answers pings, like a host whose agent is only stopped.
 #[test]
 fn a_host_that_has_only_the_old_key_is_disconnected() {
     let mut fabric = Fabric::<Agents>::with_hosts(3);

@@ -19,7 +19,7 @@ fn a_current_token_replaces_a_mistyped_one() {
         let mut host = Member::in_lan(&lan, number);
         host.cnm(&format!("cluster join {mistyped}"));
         host.start_agent();
-        // It fails if the first host still reports the wrong key.
+        // Ignore the result: `cluster join` fails if the first host still reports the wrong key.
         let _ = host.try_cnm(&format!("cluster join {token}"));
         host.wait_for("h1", "alive", true);
         assert!(host.read_file(CONFIGURATION).is_some_and(|text| text.contains(key) && !text.contains("10.1.2.99")));
@@ -33,7 +33,7 @@ fn a_current_token_replaces_a_mistyped_one() {
     host.start_agent();
     host.wait_for("h1", "alive", true);
 
-    // Now they are members, and keep their key.
+    // The hosts are now members, and keep their key.
     for host in members.collect::<Vec<_>>() {
         assert!(host.cnm_fails(&format!("cluster join {}", mistyped[1])).contains("another key"));
     }
@@ -60,7 +60,7 @@ fn a_current_token_connects_hosts_whose_addresses_have_all_changed() {
     }
     second.wait_for("h1", "alive", false);
 
-    // It fails with the notice that the address has changed.
+    // Ignore the result: `cluster join` fails with the notice that the address has changed.
     let _ = second.try_cnm(&format!("cluster join {}", first.cnm("cluster token")));
     wait_until_reached(&web, db, "after the second join");
     assert!(second.read_file(CONFIGURATION).is_some_and(|text| text.ends_with("# our comment\n")));

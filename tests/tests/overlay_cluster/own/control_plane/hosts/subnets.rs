@@ -1,4 +1,4 @@
-//! The parts of a subnet that hosts claim through `overlay-agent`.
+//! The host subnets that hosts claim through `overlay-agent`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::own::control_plane::{Container, Fabric};
 #[test]
 fn two_hosts_cannot_assign_the_same_addresses() {
     let fabric = Fabric::<Agents>::with_hosts(3);
-    // The part of the third host.
+    // This range is in the third host's host subnet.
     let range = json!([{ "subnet": "10.94.0.0/16", "rangeStart": "10.94.3.9", "rangeEnd": "10.94.3.99" }]);
     let own_range = fabric.conf.clone().without("ipam").range_set(range);
     let (_first, _) = fabric.cluster.host(1).attach(&own_range, "first");
@@ -20,7 +20,7 @@ fn two_hosts_cannot_assign_the_same_addresses() {
     fabric.cluster.host(2).assert_add_fails(&own_range, 7, &["10.94.3.9", "h1"]);
     let host = fabric.cluster.host(3);
     fabric.plane.wait_for_hosts(host, 2);
-    // Its address selects the part with this range, so it gets the next one.
+    // The third host's address selects the host subnet that contains this range, so it gets the next host subnet.
     assert_eq!(fabric.attach(3, "third").ip.to_string(), "10.94.4.2");
 }
 
@@ -44,7 +44,7 @@ fn hosts_whose_addresses_end_alike_get_different_parts_of_the_subnet() {
         let others = containers.iter().filter(|(_, other)| other.ip() != own.ip());
         others.for_each(|(_, other)| container.assert_reaches(other.ip()));
     }
-    // The part stays the same without the agent.
+    // The host subnet stays the same without the agent.
     let host = cluster.host(3);
     drop(agents);
     let (_new, result) = host.attach(&conf, "new");
@@ -67,9 +67,9 @@ fn a_host_whose_part_is_full_gets_another_one() {
     let range = json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 29 }]);
     fabric.conf = fabric.conf.clone().without("ipam").range_set(range);
     let client = fabric.attach(2, "client");
-    // A part has room for the gateway and five containers.
+    // A host subnet has room for the gateway and five containers.
     let mut containers: Vec<_> = (0..4).map(|number| fabric.attach(1, &format!("web{number}"))).collect();
-    // The agent sees these only after it has answered all of them.
+    // The agent sees these containers only after it has answered all their ADDs.
     let sandboxes = fabric.host(1).sandboxes(8);
     let added = fabric.host(1).run_in_parallel("ADD", &fabric.conf, &sandboxes);
     containers
@@ -89,7 +89,7 @@ fn a_host_whose_part_is_full_gets_another_one() {
 
 #[test]
 fn containers_stay_connected_if_both_sides_of_a_partition_have_claimed_one_part() {
-    // The address of each host ends with 1, so each wants the same part.
+    // The address of each host ends with 1, so each wants the same host subnet.
     let cluster = Cluster::build(Plan::hosts(3));
     cluster.partition(&[1, 3], &[2]);
     let agents = Agents::start(&cluster);
@@ -119,7 +119,7 @@ fn containers_stay_connected_if_both_sides_of_a_partition_have_claimed_one_part(
         sandbox.assert_reaches(cluster.outside_address(Family::V4));
     }
 
-    // The advice names the host whose new container is in another part.
+    // The advice names the host whose new container is in another host subnet.
     let later = usize::from(new[0].1.ip().to_string().starts_with("10.94.1."));
     let host = cluster.host(later + 1);
     agents.wait_for_problem(cluster.host(3), &[&format!("On {}, stop all containers", host.label())]);

@@ -4,13 +4,13 @@ use cnm_tests::{Lan, Watcher, eventually};
 
 use crate::own::control_plane::members::{Member, add_private_link, two_members, wait_until_reached};
 
-/// The tunnel address of a host's only VXLAN device.
+/// Returns the tunnel address of a host's only VXLAN device.
 fn tunnel_address(host: &Member) -> String {
     let device = host.json("ip -j -d link show type vxlan");
     device[0]["linkinfo"]["info_data"]["local"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Two hosts whose agents use the private link.
+/// Creates two hosts whose agents use the private link.
 fn private_members() -> (Member, Member, Lan) {
     let mut first = Member::new(1);
     let lan = Lan::new(&first);
@@ -49,7 +49,7 @@ fn a_network_with_containers_keeps_its_address_and_status_says_so() {
     }
     second.wait_for("h1", "address", "172.30.0.1:4794");
 
-    // Hosts that come later must take the same way.
+    // Hosts that join the network later must also use their public address for its tunnels.
     let (_db, db) = second.connect("shop", "db");
     let _second_web = first.connect("shop", "web2");
     assert_eq!([&first, &second].map(tunnel_address), ["10.1.2.10", "10.1.2.11"]);
@@ -79,7 +79,7 @@ fn a_tunnel_has_its_address_again_after_a_loss_and_a_configured_one_never_change
         eventually("the tunnel has its address", || {
             Some(tunnel_address(&second)).filter(|local| local == "172.30.0.2").ok_or_else(String::new)
         });
-        // The other host still lists this one at its public address.
+        // The other host still lists this host at its public address.
         let _new = second.connect("shop", "new");
         wait_until_reached(&web, db, option);
         let log = second.read_file("/run/agent.log").unwrap();

@@ -1,4 +1,4 @@
-//! Ports on every host, while containers, agents and firewall rules come and go. `cnm` creates the networks.
+//! Ingress ports, while containers, agents and firewall rules come and go. `cnm` creates the networks.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::own::control_plane::ingress::PORT;
 
-/// Hosts that have the network `shop`, and no container.
+/// Creates hosts that have the network `shop`, and no container.
 pub(crate) fn create_network(hosts: usize, subnet: &str) -> (Agents, Cluster) {
     let cluster = Cluster::build(Plan::hosts(hosts).switched());
     let agents = Agents::start(&cluster);
@@ -113,7 +113,7 @@ fn hosts_and_containers_are_clients_too() {
     let (_server, web) = start(other, "web", [PORT]);
     let neighbour = entry.sandbox("neighbour");
     entry.cnm("connect shop neighbour");
-    // Its default route leads to another network.
+    // This container's default route leads to another network.
     let stranger = entry.sandbox("stranger");
     entry.cnm("network create --subnet 10.7.0.0/24 back");
     entry.cnm("connect back stranger");

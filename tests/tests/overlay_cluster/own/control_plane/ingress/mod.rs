@@ -1,4 +1,4 @@
-//! Ports that are published on every host, with the client's address.
+//! Ingress: ports that are published on every host, and that preserve the client's address.
 
 mod before_agent;
 pub(crate) mod faults;
@@ -21,7 +21,7 @@ pub(in crate::own) const PORT: u16 = 8080;
 /// How many connections are made, so that each of four containers gets one.
 const CONNECTIONS: usize = 60;
 
-/// A service whose containers have the port 8080 of all hosts.
+/// A service whose containers publish the ingress port 8080.
 pub(super) struct Service {
     pub(super) fabric: Fabric<Agents>,
     pub(super) containers: Vec<(usize, Container, NamedServer)>,
@@ -48,7 +48,8 @@ impl Service {
     #[track_caller]
     pub(super) fn start(&mut self, host: usize, name: &str) {
         let container = self.fabric.attach(host, name);
-        // It listens first. Otherwise the other hosts may learn that the port is closed after it has answered them.
+        // Start the server before publishing the port. Otherwise the other hosts may learn that the port is closed
+        // after it has answered them.
         let server = NamedServer::start(&container.sandbox, 80, name);
         self.fabric.host(host).add(&portmap("overlay").prev_result(&container.result), &container.sandbox).succeeds();
         self.containers.push((host, container, server));
@@ -71,8 +72,8 @@ impl Service {
         SocketAddr::new(self.fabric.host(host).address(family, 0), PORT)
     }
 
-    /// Waits until connections from outside to a host reach exactly these containers, and these see the address of the
-    /// client.
+    /// Waits until connections from outside to a host reach exactly these containers, and the containers see the
+    /// address of the client.
     #[track_caller]
     pub(super) fn assert_answers(&self, host: usize, family: Family, udp: bool, names: &[&str]) {
         let client: IpAddr = self.fabric.cluster.outside_address(family);
@@ -146,7 +147,7 @@ fn every_host_answers_and_the_containers_see_the_client() {
 #[test]
 fn only_connections_to_a_container_that_leaves_end() {
     let mut service = Service::with_hosts(3);
-    // The third host has a container for a moment only. It goes on publishing the port.
+    // The third host has a container for a moment only. It keeps publishing the port.
     for (host, name) in [(1, "one"), (2, "two"), (2, "three"), (3, "four")] {
         service.start(host, name);
     }

@@ -1,6 +1,6 @@
-//! How fast a port is on the container's own host, and on another host.
+//! Measures an ingress port's speed on the container's own host and through another host.
 //!
-//! `make bench` runs it, and docs/performance.md has the results.
+//! `make bench` runs this measurement, and docs/performance.md has the results.
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -27,7 +27,7 @@ fn connections(client: &Namespace, target: SocketAddr) -> f64 {
     f64::from(count) / start.elapsed().as_secs_f64()
 }
 
-/// Gigabits per second. `options` are those of iperf3.
+/// Returns the throughput in gigabits per second. `options` are passed to iperf3.
 fn throughput(client: &Namespace, server: &Sandbox, target: SocketAddr, options: &str) -> f64 {
     let running = server.start("iperf3", &["--server", "--port", "80", "--one-off"]);
     eventually("iperf3 listens", || {
@@ -68,11 +68,11 @@ fn connections_and_throughput() {
     drop(server);
     compare("upload in Gbit/s", targets, |target| throughput(client, &container.sandbox, target, ""));
     compare("download in Gbit/s", targets, |target| throughput(client, &container.sandbox, target, "--reverse"));
-    // The client uses its ports for both hosts. If the container has one in TIME_WAIT, that connection can take a
-    // second.
+    // The client reuses its source ports for both hosts. If the container has such a port in TIME_WAIT, the connection
+    // can take a second.
     container.sandbox.set_sysctl("net/ipv4/tcp_max_tw_buckets", "0");
     let listener = container.sandbox.enter(|| TcpListener::bind("0.0.0.0:80")).expect("a free port");
-    // It ends with this process.
+    // The thread ends with this process.
     std::thread::spawn(move || listener.incoming().for_each(drop));
     compare("new connections per second", targets, |target| connections(client, target));
 }

@@ -49,7 +49,7 @@ fn only_containers_that_listen_get_connections_and_a_closing_one_keeps_its_own()
         service.assert_answers(host, family, false, &["old"]);
     }
 
-    // The probes of a listening port reach no server.
+    // The agent's probes of a listening port are not visible to the server.
     let listener = new.sandbox.enter(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, 80))).expect("a free port");
     listener.set_nonblocking(true).expect("a listener that does not block");
     wait_for_closed_ports(&service, 1, 0);

@@ -77,7 +77,7 @@ impl Site {
         });
     }
 
-    /// Gives the watcher a cause to join the overlay: a firewall is loaded.
+    /// Loads a firewall, which triggers the watcher to join the overlay.
     fn load_firewall(&self) {
         self.wait_for_log("cnm-repair", "is watching");
         self.host.run("nft add table inet site; add chain inet site forward { type filter hook forward priority 0; }");
@@ -179,7 +179,7 @@ fn status_reports_that_a_container_of_containerd_has_started_before_docker() {
     site.host.run("install -D /bin/busybox /root/rootfs/true");
 
     let site = site.reboot();
-    // Debian's ctr searches the plugins there.
+    // Debian's ctr looks for plugins in `/usr/lib/cni`.
     site.host.run("mount --bind /opt/cni/bin /usr/lib/cni");
     site.host.run("systemctl start containerd");
     // The control group of the test has no CPU controller.

@@ -13,7 +13,8 @@ fn options_of_an_endpoint_have_their_effect() {
     let version = docker.command("version --format {{.Server.Version}}");
     let is_before_28 = version.as_str() < "28";
 
-    // The first container of a host creates the gateways of both families. Earlier versions always request IPv6.
+    // The first container of a host creates the gateways of both families. Docker before version 28 always requests
+    // IPv6.
     let without_ipv6 = if is_before_28 { "" } else { "--sysctl net.ipv6.conf.all.disable_ipv6=1" };
     let first = docker.run_container("first", &format!("--network shop {without_ipv6}"));
     docker.cnm("check shop first");

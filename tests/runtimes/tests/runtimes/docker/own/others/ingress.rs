@@ -1,4 +1,4 @@
-//! Ports of Docker's containers on every host.
+//! Ingress ports of Docker's containers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Containers go on, or start again, when Docker or the host is restarted.
+//! Containers keep running, or start again, when Docker or the host is restarted.
 
 use cnm_runtime_tests::Docker;
 use cnm_tests::{Host, Root, eventually};

@@ -45,7 +45,7 @@ fn instances_survive_the_life_of_a_host() {
     let apptainer = Apptainer::on(cluster.host(1));
     run_life_of_a_host(&cluster, &apptainer);
 
-    // All instances have the same path of their network namespace, which only they see.
+    // All instances use the same path for their network namespace, and it is only visible inside the instance.
     apptainer.start("web", Some(8080));
     apptainer.start("db", None);
     cnm(&apptainer, &format!("prune {NETWORK}"));

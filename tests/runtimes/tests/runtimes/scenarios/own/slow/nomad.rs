@@ -24,13 +24,13 @@ wait
 #[derive(Default)]
 struct Job<'a> {
     name: &'a str,
-    /// Whether it is in Nomad's own network, instead of [`NETWORK`].
+    /// Whether the job is in Nomad's own network, instead of [`NETWORK`].
     is_in_bridge: bool,
     /// The static port that leads to port 80.
     port: Option<u16>,
     /// `K8S_POD_NAME` in `cni.args`.
     pod_name: Option<&'a str>,
-    /// The node of its only allocation. Without it, the job has one on each of two nodes.
+    /// The node of the job's only allocation. With `None`, the job has an allocation on each of two nodes.
     node: Option<String>,
 }
 
@@ -117,7 +117,7 @@ fn run(nomad: &Nomad<'_>, job: &Job<'_>) -> Allocation {
     try_run(nomad, job).unwrap_or_else(|events| panic!("{} does not start: {events}", job.name)).remove(0)
 }
 
-/// The newest allocation of a job.
+/// Returns the newest allocation of a job.
 fn allocation(nomad: &Nomad<'_>, job: &str) -> Allocation {
     nomad.allocations(job).remove(0)
 }
@@ -135,7 +135,7 @@ fn wait_until_deleted(nomad: &Nomad<'_>, allocation: &Allocation) {
     });
 }
 
-/// How often Nomad has started the task of an allocation. It does so after ADD.
+/// Returns how often Nomad has started the task of an allocation. It does so after ADD.
 fn count_starts(allocation: &Allocation) -> usize {
     allocation.events.iter().filter(|event| *event == "Task started by client").count()
 }
