@@ -27,8 +27,8 @@ bin_of   = $(if $(filter-out $(NATIVE),$(1)),$(OUT)/$(1)/bin,bin)
 BIN_OUT := $(call bin_of,$(CNM_ARCH))
 # The binaries of scripts/dev-bin.
 DEV_BIN := $(abspath $(OUT))/dev-bin
-# The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD. overlay-agent and
-# cnm-resolver, which receive packets, are.
+# The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD.
+# overlay-agent and cnm-resolver, which receive packets, stay position-independent.
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 .DEFAULT_GOAL := all
@@ -40,7 +40,7 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 
 all: ## build all programs in bin/
 	@scripts/install-packages build
-	@# Both at the same time, because the last step of each uses only one processor.
+	@# Run both builds in parallel, because the last step of each uses only one CPU.
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm --no-default-features --features plugins --bin cnm-plugins & plugins=$$!; \
 	scripts/cargo-static build --profile small $(LOCKED) -p cnm --no-default-features --features agent --bin cnm --bin cnm-resolver --bin overlay-agent; \
 	others=$$?; wait $$plugins && exit $$others
@@ -51,7 +51,7 @@ all: ## build all programs in bin/
 	scripts/link-plugins "$(OUT)/$$triple/small/overlay-agent" $(BIN_OUT) overlay-agent
 	@ls -l $(BIN_OUT)
 
-# Only the image has it.
+# This binary is only shipped in the container image, so `all` does not build it.
 cnm-kubernetes:
 	@scripts/install-packages build
 	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes
@@ -102,7 +102,7 @@ test: ## run all tests except the slow ones, with the development build (root); 
 # What the slow tests need: the files of a release, root file systems, and Nomad.
 test-files:
 	@scripts/install-packages test
-	@# Both at the same time, because each of the two often uses only one processor.
+	@# Create the root file systems while `dist` builds, because each job often uses only one CPU.
 	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done; scripts/debian-nft && scripts/tool --install nomad) & roots=$$!; \
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 
@@ -119,7 +119,7 @@ test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 test-podman6: ## run the same tests with podman 6, which is in Debian experimental (root)
 	$(MAKE) test-podman5 CNM_PODMAN_DEBIAN=experimental
 
-# Debian 13 has Docker 26, which creates the network namespace of a container later.
+# The other suites use Debian 13's Docker 26, which creates a container's network namespace later than Docker 28.
 test-docker28: all ## run the tests of Docker with version 28 or newer, which is in Debian sid (root)
 	@scripts/install-packages test
 	scripts/debian-root sid
@@ -197,7 +197,7 @@ bench-encryption: all ## compare overlays with and without encryption, in a virt
 	@echo "CNM_TEST_BIN='$$CNM_TEST_BIN' '$(abspath $(OUT))/debug/examples/bench-encryption'" >"$(OUT)/vm/bench/command"
 	@CNM_VM_PROCESSORS=2 scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
 
-bench-docker: all ## compare cnm's overlay with that of Docker's Swarm (root)
+bench-docker: all ## compare cnm's overlay with Docker Swarm's overlay (root)
 	@scripts/install-packages test
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker

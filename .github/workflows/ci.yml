@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-      # For scripts/tool.
+      # scripts/tool needs micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -59,9 +59,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests of upgrades build earlier releases. The commands of the README must work without them.
+          # The upgrade tests build earlier releases from the git history. The README's commands must work in a shallow
+          # clone.
           fetch-depth: ${{ matrix.targets == 'demo test' && 1 || 0 }}
-      # For scripts/kubernetes and scripts/tool.
+      # scripts/kubernetes and scripts/tool need micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -79,7 +80,8 @@ jobs:
         with:
           path: target/released
           key: released-${{ hashFiles('scripts/released') }}
-      # The tests are written for Debian's packages. They need namespaces and the kernel's modules, so the container is privileged.
+      # The tests are written for Debian's packages. They need namespaces and the kernel's modules, so the container is
+      # privileged.
       - name: make ${{ matrix.targets }}
         run: |
           docker run --rm --privileged --init --volume "$PWD:/cnm" --volume /lib/modules:/lib/modules:ro --workdir /cnm \

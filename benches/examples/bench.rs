@@ -115,7 +115,7 @@ fn main() -> Result<()> {
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);
     }
-    // It takes several minutes, so it runs only if it is named.
+    // This case takes several minutes, so it runs only if `--only` names it.
     if options.only.as_deref() == Some(rule_costs::CASE) {
         print!("{}", rule_costs::run(&options.paths).context(rule_costs::CASE)?);
     }

@@ -1,4 +1,4 @@
-//! The kernel's minimum: a program that sends only the netlink messages that an endpoint needs.
+//! The benchmark's lower bound: a program that sends only the netlink messages that an endpoint needs.
 //!
 //! ADD creates a veth pair or a macvlan in the sandbox, with addresses and default routes. DEL deletes the link. There
 //! is no IPAM, no firewall and no result. So the difference between a plugin's time and this one is the plugin's own
@@ -33,7 +33,7 @@ fn name(to: &mut Vec<u8>, name: &str) {
     attribute(to, 3, format!("{name}\0").as_bytes());
 }
 
-/// A netlink message: `nlmsghdr` and `body`.
+/// Returns a netlink message: `nlmsghdr` and `body`.
 fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     let mut bytes = u32::try_from(body.len() + 16).unwrap_or(u32::MAX).to_ne_bytes().to_vec();
     bytes.extend_from_slice(&kind.to_ne_bytes());
@@ -43,7 +43,7 @@ fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An `ifinfomsg` with the flag `IFF_UP` if `up`.
+/// Returns an `ifinfomsg` with the flag `IFF_UP` if `up`.
 fn link(index: u32, up: bool) -> Vec<u8> {
     let mut body = vec![0; 4];
     for word in [index, u32::from(up), u32::from(up)] {
@@ -186,7 +186,7 @@ fn main() -> Result<()> {
     match env("CNI_COMMAND")?.as_str() {
         "ADD" => add(env),
         "DEL" => delete(env),
-        // This measures the start of a process.
+        // VERSION does nothing, so it measures the start of a process.
         "VERSION" => Ok(()),
         other => bail!("the minimum has no {other}"),
     }

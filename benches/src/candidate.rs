@@ -29,7 +29,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The value of `CNI_COMMAND`.
+    /// Returns the value of `CNI_COMMAND`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -57,9 +57,9 @@ pub struct Candidate {
 /// An endpoint.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
-    /// Its number, from 0, from which the container id is derived.
+    /// The endpoint's number, from 0, from which the container id is derived.
     pub number: usize,
-    /// The path of its network namespace.
+    /// The path of the endpoint's network namespace.
     pub sandbox: PathBuf,
 }
 
@@ -94,7 +94,7 @@ impl Candidate {
         }
     }
 
-    /// The processes that run `verb`. `previous` is the result of ADD.
+    /// Returns the processes that run `verb`. `previous` is the result of ADD.
     #[must_use]
     pub fn operation(&self, verb: Verb, endpoint: &Endpoint, previous: Option<&str>) -> Operation {
         if self.implementation == Implementation::Minimum {
@@ -123,7 +123,7 @@ impl Candidate {
         Operation { steps, previous, pass_results: verb == Verb::Add }
     }
 
-    /// The process of one plugin, without standard input.
+    /// Returns the process of one plugin, without standard input.
     pub(crate) fn invocation(&self, program: PathBuf, path: &Path, verb: Verb, endpoint: &Endpoint) -> Invocation {
         let mut environment = vec![
             (String::from("CNI_COMMAND"), verb.as_str().to_owned()),

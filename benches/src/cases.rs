@@ -33,7 +33,7 @@ pub struct Paths {
 /// A case of the benchmark.
 #[derive(Debug, Clone)]
 pub struct Case {
-    /// Its name in the report.
+    /// The name of this benchmark case in the report.
     pub name: String,
     /// The network.
     pub network: Network,
@@ -42,8 +42,8 @@ pub struct Case {
     /// The verbs that are measured. Each runs for all endpoints of a block before the next, except GC, which runs once.
     /// The last one must be DEL or GC.
     pub verbs: Vec<Verb>,
-    /// The number of endpoints that a candidate attaches before it detaches them and the next has its turn. With 1 the
-    /// processor is idle before each operation, because the kernel sleeps in DEL.
+    /// The number of endpoints that a candidate attaches and detaches in one turn. With 1, the CPU is idle before each
+    /// operation, because the kernel sleeps in DEL.
     pub block: usize,
     /// The number of parallel operations.
     pub concurrency: usize,
@@ -60,7 +60,7 @@ pub struct Row {
     pub what: &'static str,
     /// The candidate.
     pub implementation: Implementation,
-    /// Its times.
+    /// The measured durations.
     pub sample: Sample,
 }
 
@@ -73,7 +73,7 @@ struct Setup {
 }
 
 impl Paths {
-    /// The candidates that exist, for this network.
+    /// Returns the candidates that exist, for this network.
     #[must_use]
     pub fn candidates(&self, network: Network) -> Vec<Candidate> {
         [
@@ -86,7 +86,7 @@ impl Paths {
         .filter(|(implementation, _)| {
             match implementation {
                 Implementation::Ours => true,
-                // There is no reference plugin for names.
+                // No reference plugin provides container DNS.
                 Implementation::Reference => network.chain != Chain::Names,
                 Implementation::Minimum => matches!(network.chain, Chain::Bridge | Chain::Macvlan),
             }
@@ -96,7 +96,7 @@ impl Paths {
     }
 }
 
-/// All cases. `endpoints` is the number of endpoints for each candidate in the longest ones.
+/// Returns all cases. `endpoints` is the number of endpoints for each candidate in the longest ones.
 #[must_use]
 pub fn all(endpoints: usize) -> Vec<Case> {
     let plain = Network::plain();
@@ -155,7 +155,7 @@ impl Case {
         let begin = Instant::now();
         // The first round is not recorded.
         for round in 0..=self.rounds {
-            // Another candidate begins each round.
+            // Rotate the order, so that each round begins with a different candidate.
             for turn in 0..setups.len() {
                 let count = setups.len();
                 setups[(round + turn) % count].turn(self, round > 0)?;
@@ -177,7 +177,7 @@ impl Case {
 }
 
 impl Setup {
-    /// Numbers the next `count` endpoints. They use the last sandboxes of the host.
+    /// Returns the numbers the next `count` endpoints. They use the last sandboxes of the host.
     fn endpoints(&mut self, count: usize) -> Vec<Endpoint> {
         let sandboxes = self.host.sandboxes();
         let first = self.next;
@@ -196,7 +196,7 @@ impl Setup {
         self.next = count;
         let additions: Vec<_> =
             endpoints.iter().map(|endpoint| self.candidate.operation(Verb::Add, endpoint, None)).collect();
-        // The first one runs alone, because it creates the bridge.
+        // The first ADD runs alone, because it creates the bridge.
         self.host.run(move || {
             let (first, rest) = additions.split_at(count.min(1));
             run_in_parallel(first, 1).and_then(|_| run_in_parallel(rest, 4)).map(drop)

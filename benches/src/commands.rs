@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 
 use crate::host::Host;
 
-/// Its name in the report.
+/// The name of this benchmark case in the report.
 pub const CASE: &str = "commands for all containers";
-/// A small host and one with four times as much: the number of networks, and that of the containers in each.
+/// Pairs of a small host and a four times larger host, each as (networks, containers per network).
 const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 25), (20, 25)], [(50, 2), (200, 2)]];
 /// The commands, in this order. `rm` gets the names of all networks.
 const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];

@@ -76,7 +76,7 @@ pub struct Counts {
 /// The size of a group of programs.
 #[derive(Debug, Clone)]
 pub struct Size {
-    /// Its name in the report.
+    /// The group's name in the report.
     pub what: String,
     /// The size in bytes. Hard links are counted once.
     pub bytes: u64,
@@ -123,7 +123,7 @@ impl Counts {
         })
     }
 
-    /// The numbers as JSON.
+    /// Returns the numbers as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({
@@ -135,7 +135,7 @@ impl Counts {
 }
 
 impl Size {
-    /// The size as JSON.
+    /// Returns the size as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({"what": self.what, "bytes": self.bytes, "names": self.names})
@@ -194,7 +194,7 @@ fn run_verbs(
     Ok(())
 }
 
-/// A host with one endpoint, and the sandbox for another.
+/// Creates a host with one endpoint, and the sandbox for another.
 fn host_with_endpoint(candidate: &Candidate) -> Result<(Host, PathBuf)> {
     let host = Host::new(2)?;
     candidate.prepare(&host)?;
@@ -268,7 +268,7 @@ fn read_trace(text: &str) -> Traced {
     traced
 }
 
-/// The sizes of all plugins. Of the reference plugins, only those are counted that this project has, too.
+/// Returns the total sizes of the plugins. A reference plugin is only counted if cnm has the same plugin.
 ///
 /// # Errors
 /// If a directory cannot be read.
@@ -289,10 +289,10 @@ pub fn sizes(paths: &Paths) -> Result<Vec<Size>> {
     Ok(sizes)
 }
 
-/// The size of the plugins in a directory.
+/// Returns the size of the plugins in a directory.
 ///
 /// # Errors
-/// If it cannot be read.
+/// If the directory cannot be read.
 pub fn size(what: &str, directory: &Path) -> Result<Size> {
     let mut files = HashMap::new();
     let mut names = Vec::new();

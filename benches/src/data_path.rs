@@ -1,4 +1,4 @@
-//! What packets cost on one host: against the reference plugins and netavark, and with BIG TCP.
+//! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path;
@@ -16,7 +16,7 @@ use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
 use crate::traffic::{self, Path, heading, row};
 
-/// Its name in the report.
+/// The name of this benchmark case in the report.
 pub const CASE: &str = "packets on one host";
 /// The port that the first container of [`Chain::Podman`] publishes.
 const PUBLISHED: u16 = 20_000;
@@ -27,7 +27,7 @@ const BIG: u32 = 196_608;
 pub(crate) struct Site {
     pub(crate) host: Host,
     outside: Host,
-    /// What is disconnected at the end, which also ends the resolver.
+    /// The endpoints to disconnect at the end, which also stops the resolver.
     connected: Vec<(Candidate, Endpoint)>,
 }
 
@@ -59,7 +59,7 @@ pub fn run(paths: &Paths, netavark: &str) -> Result<String> {
     ];
     let last = [("published port with BIG TCP, against one without", big.published()?, ours.published()?)];
 
-    // Each server needs port 80 for itself, so these cannot be measured together.
+    // Each server needs port 80 for itself, so these groups cannot be measured together.
     let mut table = heading(CASE);
     for group in [Vec::from(comparisons), later.into(), last.into()] {
         let names: Vec<&str> = group.iter().map(|(name, ..)| *name).collect();
@@ -94,7 +94,7 @@ impl Site {
         Ok(self)
     }
 
-    /// Its DNS server has no rules in containers, so it is left out.
+    /// Connects the containers with netavark. aardvark-dns is left out, because it adds no rules to containers.
     fn with_netavark(self, netavark: &str) -> Result<Self> {
         for (number, sandbox) in (0..).zip(self.host.sandboxes()) {
             let port = json!({"host_ip": "", "container_port": 80, "host_port": PUBLISHED + number, "range": 1, "protocol": "tcp"});

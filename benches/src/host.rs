@@ -26,7 +26,7 @@ impl Host {
     /// Creates a host with this number of sandboxes.
     ///
     /// # Errors
-    /// If it does not run as root, or a mount fails.
+    /// If the process does not run as root, or a mount fails.
     pub fn new(sandboxes: usize) -> Result<Self> {
         ensure!(nix::unistd::geteuid().is_root(), "namespaces need root: run it again with sudo");
         let (jobs, queue) = channel::<Job>();
@@ -41,7 +41,7 @@ impl Host {
         Ok(host)
     }
 
-    /// The paths of the sandboxes in the host's mount namespace.
+    /// Returns the paths of the sandboxes in the host's mount namespace.
     #[must_use]
     pub fn sandboxes(&self) -> &[PathBuf] {
         &self.sandboxes
@@ -71,12 +71,12 @@ impl Host {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
         let path = self.sandboxes.get(sandbox).context("no such sandbox")?.clone();
-        // In a new thread, which need not leave the sandbox.
+        // Use a new thread, so that no thread has to switch back to its original namespace.
         self.run(move || std::thread::spawn(move || enter(&path).map(|()| work())).join().ok())?
             .context("a thread in a sandbox panicked")?
     }
 
-    /// The network namespace of a sandbox, or that of the host.
+    /// Opens a sandbox's network namespace, or the host's for `None`.
     ///
     /// # Errors
     /// If there is no such sandbox.
@@ -107,7 +107,7 @@ impl Host {
     /// Runs a shell script on the host. `NETCONFPATH` is a directory of the host.
     ///
     /// # Errors
-    /// If one of its commands fails.
+    /// If a command in the script fails.
     pub fn script(&self, script: &str, input: &str) -> Result<Outcome> {
         let environment = [("NETCONFPATH", "/run/networks"), ("PATH", "/usr/sbin:/usr/bin")];
         let invocation = Invocation {
@@ -122,7 +122,7 @@ impl Host {
     /// Runs a command line on the host.
     ///
     /// # Errors
-    /// If it cannot be started or fails.
+    /// If the program cannot be started or fails.
     pub fn command(&self, line: &str) -> Result<String> {
         let line = line.to_owned();
         self.run(move || command(&line))?

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::process::Invocation;
 
-/// The number, or the reason why there is none, and the program's standard output.
+/// The instruction count, or the reason why there is none, and the program's standard output.
 type Counted = (Result<u64, String>, String);
 
 /// Runs a program and counts its instructions.

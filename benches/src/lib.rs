@@ -1,7 +1,7 @@
 //! Benchmarks that compare the plugins with the reference plugins and with the kernel's minimum.
 //!
-//! All of them run as programs in network and mount namespaces. None of the project's code is linked into the
-//! benchmark.
+//! All candidates run as separate processes in network and mount namespaces. None of the project's code is linked into
+//! the benchmark.
 
 pub mod candidate;
 pub mod cases;

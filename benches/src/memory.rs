@@ -15,7 +15,7 @@ use crate::process::Invocation;
 /// Runs a program. Returns its peak memory (`VmHWM`) in KiB and its standard output.
 ///
 /// # Errors
-/// If it fails or cannot be traced.
+/// If the program fails or cannot be traced.
 pub fn peak(invocation: &Invocation) -> Result<(u64, String)> {
     // The shell stops itself until it is traced, then it executes the program.
     let mut held = invocation.clone();

@@ -29,14 +29,14 @@ pub const AARDVARK: &str = "/usr/lib/podman/aardvark-dns";
 const CLIENTS: usize = 16;
 /// The queries of each client in one round.
 const QUERIES: usize = 750;
-/// The rows take turns, because the speed of a machine changes.
+/// The number of rounds. The measured series take turns, because a machine's speed varies.
 const ROUNDS: usize = 15;
 /// How long to wait for a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Where containers ask `cnm-resolver`, and where they ask aardvark-dns.
+/// The addresses at which containers query `cnm-resolver` and aardvark-dns.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
-/// The other hosts of the overlay, and the containers of each.
+/// The number of other hosts in the overlay, and of containers on each host.
 const HOSTS: u32 = 300;
 const CONTAINERS: u32 = 50;
 /// The directory in which `overlay-agent` has a file for each other host.
@@ -49,7 +49,7 @@ struct Container {
     endpoint: Endpoint,
 }
 
-/// What one row measures.
+/// The measurement for one row of the report.
 struct Series<'a> {
     what: &'static str,
     implementation: Implementation,
@@ -82,7 +82,7 @@ pub fn run(paths: &Paths) -> Result<Vec<Row>> {
     rows
 }
 
-/// Measures what changes on other hosts cost the queries of a container.
+/// Measures how much container changes on other hosts slow down a container's DNS queries.
 ///
 /// # Errors
 /// If an operation fails, or a query is not answered.
@@ -158,7 +158,7 @@ fn measure(case: &str, all: &[Series<'_>]) -> Result<Vec<Row>> {
     for round in 0..=ROUNDS {
         for (series, (times, wall)) in all.iter().zip(&mut samples) {
             let (new_times, duration) = series.run_round()?;
-            // In the first round, the server reads its files.
+            // Discard the first round, in which the server reads its files.
             if round > 0 {
                 times.extend(new_times);
                 *wall += duration;
@@ -176,7 +176,7 @@ fn measure(case: &str, all: &[Series<'_>]) -> Result<Vec<Row>> {
 }
 
 impl Series<'_> {
-    /// Returns the time of each query, and that of all together.
+    /// Returns the duration of each query, and the duration of the whole round.
     fn run_round(&self) -> Result<(Vec<Duration>, Duration)> {
         let (host, interval) = (&self.container.host, self.change_interval.unwrap_or(Duration::MAX));
         let (stop, stopped) = channel::<()>();
@@ -186,7 +186,7 @@ impl Series<'_> {
                 && stopped.recv_timeout(time.saturating_duration_since(Instant::now()))
                     == Err(RecvTimeoutError::Timeout)
             {
-                // Any number that differs from the last one.
+                // The number only has to differ from the previous change's number.
                 let number = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros();
                 write_host(number % HOSTS, number)?;
                 next = time.checked_add(interval);

@@ -1,4 +1,4 @@
-//! The networks that are measured, and their configurations. They are the same for ours and the reference plugins,
+//! The networks that are measured, and their configurations. They are the same for cnm and the reference plugins,
 //! except the firewall backend, which Debian's reference plugins do not support in `bridge` and `portmap`.
 
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub enum Implementation {
 }
 
 impl Implementation {
-    /// Its name in the report.
+    /// Returns the implementation's name in the report.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -43,13 +43,13 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network of the plugin `bridge` with IPv4 and nftables.
+    /// Returns a network of the plugin `bridge` with IPv4 and nftables.
     #[must_use]
     pub const fn plain() -> Self {
         Self { chain: Chain::Bridge, dual_stack: false, backend: "nftables" }
     }
 
-    /// Its name in the report.
+    /// Returns the network's name in the report.
     #[must_use]
     pub fn name(self) -> String {
         let families = if self.dual_stack { ", dual stack" } else { "" };
@@ -74,7 +74,7 @@ pub enum Chain {
 }
 
 impl Chain {
-    /// Its name in the report.
+    /// Returns the chain's name in the report.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -86,7 +86,7 @@ impl Chain {
         }
     }
 
-    /// The version of the configuration.
+    /// Returns the version of the configuration.
     #[must_use]
     pub const fn version(self) -> &'static str {
         match self {
@@ -95,7 +95,7 @@ impl Chain {
         }
     }
 
-    /// The `CNI_ARGS` of the runtime.
+    /// Returns the `CNI_ARGS` of the runtime.
     #[must_use]
     pub const fn arguments(self) -> &'static str {
         match self {
@@ -105,7 +105,7 @@ impl Chain {
         }
     }
 
-    /// The configurations of all plugins for an endpoint, as libcni passes them.
+    /// Returns the configurations of all plugins for an endpoint, as libcni passes them.
     #[must_use]
     pub fn plugins(self, implementation: Implementation, network: Network, number: usize) -> Vec<Value> {
         let mut list = match self {
@@ -142,7 +142,7 @@ impl Chain {
     }
 }
 
-/// A macvlan network with addresses of host-local.
+/// Returns a macvlan network with addresses of host-local.
 fn macvlan(network: Network) -> Value {
     json!({"type": "macvlan", "master": PARENT, "mode": "bridge", "ipam": leases(network)})
 }
@@ -161,7 +161,7 @@ fn leases(network: Network) -> Value {
     json!({"type": "host-local", "ranges": ranges, "routes": routes})
 }
 
-/// A configuration of portmap with one port, which is different for each endpoint.
+/// Returns a configuration of portmap with one port, which is different for each endpoint.
 fn portmap(number: usize) -> Value {
     json!({
         "type": "portmap",

@@ -21,7 +21,7 @@ pub struct Invocation {
     pub arguments: Vec<String>,
     /// The complete environment.
     pub environment: Vec<(String, String)>,
-    /// Its standard input, which is written to the pipe before it starts.
+    /// The program's standard input, which is written to the pipe before it starts.
     pub input: String,
 }
 
@@ -35,7 +35,7 @@ pub struct Outcome {
 }
 
 impl Invocation {
-    /// The command that starts it.
+    /// Returns the command that starts the program.
     ///
     /// # Errors
     /// If a pipe cannot be created.
@@ -52,7 +52,7 @@ impl Invocation {
         Ok(command)
     }
 
-    /// Runs it by a tool such as strace, and returns the output of both.
+    /// Runs the program under a tool such as strace, and returns the output of both.
     ///
     /// # Errors
     /// If the tool cannot be started.
@@ -64,10 +64,10 @@ impl Invocation {
         run_in_sandbox.command()?.stderr(Stdio::piped()).output().with_context(|| format!("start {tool}"))
     }
 
-    /// Runs it.
+    /// Runs the program and measures its duration.
     ///
     /// # Errors
-    /// If it cannot be started or fails. The error has its output.
+    /// If the program cannot be started or fails. The error has its output.
     pub fn run(&self) -> Result<Outcome> {
         let mut command = self.command()?;
         let (mut output, write_output) = pipe()?;

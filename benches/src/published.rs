@@ -31,7 +31,7 @@ pub const CASES: [Case; 5] = [
 const REFERENCE_RANGE: usize = 100;
 /// The first published port of the measured container. Other containers use the next ones.
 const PORT: usize = 20_000;
-/// The sandbox of the measured container, and that of a client outside the host.
+/// The sandbox indices of the measured container and of a client outside the host.
 const SERVER: usize = 0;
 const CLIENT: usize = 1;
 const HOST: &str = "198.51.100.1";
@@ -52,7 +52,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// Its name in the report.
+    /// Returns the name of this benchmark case in the report.
     #[must_use]
     pub fn name(self) -> String {
         match self {
@@ -73,7 +73,7 @@ struct Setup {
     times: [Vec<Duration>; 2],
 }
 
-/// Measures a case, cnm's plugins with both backends.
+/// Measures a case. cnm's plugins are measured with both firewall backends.
 ///
 /// # Errors
 /// If an operation or a connection fails.
@@ -112,7 +112,7 @@ pub fn run(paths: &Paths, case: Case) -> Result<Vec<Row>> {
     Ok(rows(&case.name(), &measured))
 }
 
-/// The rows of the report: cnm's plugins with each backend, and the reference plugins.
+/// Returns the rows of the report: cnm's plugins with each backend, and the reference plugins.
 fn rows(name: &str, measured: &[(Candidate, [(&'static str, Sample); 3])]) -> Vec<Row> {
     let mut rows = Vec::new();
     for backend in ["nftables", "iptables"] {
@@ -133,7 +133,7 @@ fn rows(name: &str, measured: &[(Candidate, [(&'static str, Sample); 3])]) -> Ve
 }
 
 impl Setup {
-    /// A host with the measured container and a client outside.
+    /// Creates a host with the measured container and a client outside.
     fn new(candidate: Candidate, ports: usize) -> Result<Self> {
         let host = Host::new(2)?;
         candidate.prepare(&host)?;
@@ -152,12 +152,12 @@ impl Setup {
         }
         let server = host.run_in_sandbox(SERVER, || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
         let mut setup = Self { candidate, host, previous, server, ports, times: Default::default() };
-        // Create what all containers share.
+        // An unrecorded round creates the rules that all containers share.
         setup.round(false)?;
         Ok(setup)
     }
 
-    /// The call of portmap for a container. `address` is given for other containers than the measured one.
+    /// Returns the call of portmap for a container. `address` is given for other containers than the measured one.
     fn operation(&self, verb: Verb, number: usize, address: Option<Ipv4Addr>) -> Operation {
         let endpoint = Endpoint { number, sandbox: self.host.sandboxes()[SERVER].clone() };
         let mut previous = self.previous.clone();
@@ -229,17 +229,17 @@ impl Setup {
             (0..=CONNECTIONS).map(connect).collect::<Result<Vec<_>>>()
         })??;
         ensure!(accepting.join().is_ok_and(|done| done.is_ok()), "the server failed");
-        // The first connection includes the neighbours' resolution.
+        // Discard the first connection, which includes neighbour resolution.
         Ok(times[1..].to_vec())
     }
 }
 
-/// The address of another container.
+/// Returns the address of another container.
 fn address_of(number: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(0x0a58_1000 + u32::try_from(number).unwrap_or_default())
 }
 
-/// The rules that the reference plugin creates for `count` containers.
+/// Returns the rules that the reference plugin creates for `count` containers.
 fn iptables_rules(count: usize) -> String {
     let (mut chains, mut rules) = (String::from("*nat\n"), String::new());
     for number in 1..=count {

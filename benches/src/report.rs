@@ -16,7 +16,7 @@ pub struct Results {
     processor: String,
     cpus: usize,
     missing: Vec<String>,
-    /// Times.
+    /// The measured durations.
     pub rows: Vec<Row>,
     /// Exact counts.
     pub counts: Vec<Counts>,
@@ -44,7 +44,7 @@ impl Results {
         })
     }
 
-    /// The machine's description.
+    /// Returns the machine's description.
     #[must_use]
     pub fn heading(&self) -> String {
         format!(
@@ -54,7 +54,7 @@ impl Results {
         )
     }
 
-    /// All results as JSON: times in milliseconds, rates in operations per second, sizes in bytes.
+    /// Returns all results as JSON: times in milliseconds, rates in operations per second, sizes in bytes.
     #[must_use]
     pub fn json(&self) -> Value {
         let rows: Vec<Value> = self.rows.iter().map(|row| row_json(row, &self.rows)).collect();
@@ -76,7 +76,7 @@ fn row_json(row: &Row, all: &[Row]) -> Value {
     })
 }
 
-/// The reference plugin's median divided by that of `row`, and that of `row` divided by the program `minimum`'s.
+/// Returns two ratios of medians: the reference plugin to `row`, and `row` to the program `minimum`.
 fn ratios(row: &Row, all: &[Row]) -> (Option<f64>, Option<f64>) {
     let median = |implementation: Implementation| {
         all.iter()
@@ -90,7 +90,7 @@ fn ratios(row: &Row, all: &[Row]) -> (Option<f64>, Option<f64>) {
     )
 }
 
-/// The table of one case.
+/// Returns the table of one case.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut text = String::new();
@@ -137,7 +137,7 @@ pub fn table(rows: &[Row]) -> String {
     text
 }
 
-/// The tables of counts and sizes.
+/// Returns the tables of counts and sizes.
 #[must_use]
 pub fn counts(counts: &[Counts], sizes: &[Size]) -> String {
     let mut text = String::new();

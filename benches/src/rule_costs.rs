@@ -9,7 +9,7 @@ use crate::data_path::Site;
 use crate::network::{Chain, Implementation};
 use crate::traffic;
 
-/// Its name in the report.
+/// The name of this benchmark case in the report.
 pub const CASE: &str = "cost of each rule";
 /// How often the hosts are created. Equal hosts differ by up to 1 %, because of where their objects are in memory.
 const REPETITIONS: usize = 14;
@@ -61,7 +61,8 @@ pub fn run(paths: &Paths) -> Result<String> {
     Ok(table)
 }
 
-/// The percent that each deletion saves, followed by the reference plugins. `shift` changes the order of the turns.
+/// Returns the percent that each deletion saves, followed by the reference plugins. `shift` changes the order of the
+/// turns.
 fn measure_savings(ours: &Path, reference: &Path, shift: usize) -> Result<Vec<f64>> {
     let with_cnm = || Site::new()?.with_plugins(Implementation::Ours, ours, Chain::Podman);
     let mut sites = vec![with_cnm()?];

@@ -26,13 +26,13 @@ impl Sample {
         Self { sorted: times, rate }
     }
 
-    /// The number of times.
+    /// Returns the number of times.
     #[must_use]
     pub fn count(&self) -> usize {
         self.sorted.len()
     }
 
-    /// The percentile in milliseconds (nearest rank).
+    /// Returns the percentile in milliseconds (nearest rank).
     #[must_use]
     pub fn percentile(&self, percent: usize) -> f64 {
         let rank = (self.sorted.len() * percent).div_ceil(100).max(1);

@@ -16,7 +16,7 @@ use nix::sys::socket::{MsgFlags, send, setsockopt, sockopt};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 
-/// The turns of each path in each kind of traffic.
+/// How often each path is measured with each kind of traffic.
 const ROUNDS: usize = 300;
 /// The kinds of traffic, each with the operations of one turn.
 const KINDS: [(Operation, usize); 3] = [(Sockets::request, 60), (Sockets::new_connection, 12), (Sockets::upload, 8)];
@@ -26,12 +26,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 type Operation = fn(&mut Sockets) -> Result<()>;
 
-/// The way from a client to a server.
+/// The network path from a client to a server.
 #[derive(Debug)]
 pub struct Path {
     /// The network namespace of the client.
     pub client: File,
-    /// That of the server.
+    /// The network namespace of the server.
     pub server: File,
     /// Where the client connects to.
     pub address: SocketAddrV4,
@@ -46,7 +46,7 @@ pub type Rates = [f64; 3];
 struct Sockets {
     path: Path,
     listener: TcpListener,
-    /// Both ends of the connection for requests, and of that for uploads.
+    /// Both ends of the request connection and of the upload connection.
     connections: Vec<(TcpStream, TcpStream)>,
     buffer: Vec<u8>,
 }
@@ -66,7 +66,7 @@ pub(crate) fn measure_connections(paths: Vec<Path>) -> Result<Vec<f64>> {
 }
 
 fn measure_kinds<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]) -> Result<Vec<[f64; N]>> {
-    // In a new thread, which need not leave the namespaces.
+    // Use a new thread, so that no thread has to switch back to its original namespace.
     std::thread::spawn(move || measure_here(paths, kinds)).join().ok().context("the measurement has panicked")?
 }
 
@@ -110,12 +110,13 @@ impl Sockets {
             for stream in [&client, &server] {
                 stream.set_nodelay(true)?;
                 stream.set_read_timeout(Some(TIMEOUT))?;
-                // Another algorithm may pace by a timer, whose time is not that of this thread.
+                // Use Reno: other congestion control algorithms may pace by a timer, whose CPU time is not charged to
+                // this thread.
                 setsockopt(stream, sockopt::TcpCongestion, &"reno".into())?;
             }
             sockets.connections.push((client, server));
         }
-        // The window has to grow first.
+        // Warm up, so that the TCP window has grown before the measurement.
         (0..32).try_for_each(|_| sockets.upload())?;
         Ok(sockets)
     }
@@ -129,7 +130,7 @@ impl Sockets {
 
     fn take_turn(&mut self, operation: Operation, repetitions: usize) -> Result<Duration> {
         enter(&self.path.client)?;
-        // These fill the caches of the processor.
+        // Warm up the CPU caches.
         (0..repetitions / 4).try_for_each(|_| operation(self))?;
 
         let now = || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from);
@@ -171,7 +172,7 @@ fn exchange((client, server): &(TcpStream, TcpStream)) -> Result<()> {
     Ok(())
 }
 
-/// The heading of a table of [`row`]s.
+/// Returns the heading of a table of [`row`]s.
 #[must_use]
 pub fn heading(case: &str) -> String {
     format!(
@@ -183,7 +184,7 @@ pub fn heading(case: &str) -> String {
     )
 }
 
-/// The line that compares two paths.
+/// Returns the line that compares two paths.
 #[must_use]
 pub fn row(what: &str, ours: Rates, other: Rates) -> String {
     let [requests, connections, upload] = std::array::from_fn(|kind| ours[kind] / other[kind]);

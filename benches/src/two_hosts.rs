@@ -16,13 +16,13 @@ use crate::host::Host;
 use crate::process::Invocation;
 use crate::traffic::{self, Path, heading, row};
 
-/// Its name in the report.
+/// The name of this benchmark case in the report.
 pub const CASE: &str = "packets between two hosts";
 /// The containers whose first connection is measured.
 const NEW_CONTAINERS: usize = 24;
 /// The first container of the second host.
 const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 94, 2, 2), 80);
-/// TCP and ARP repeat a packet after a second.
+/// A connection that takes this long has lost a packet: TCP and ARP retransmit after a second.
 const STALL: Duration = Duration::from_millis(900);
 
 /// Two hosts with `overlay-agent`, and a container on each.
@@ -34,7 +34,7 @@ struct Overlay {
     first_connect: Duration,
 }
 
-/// Measures both, and returns the tables.
+/// Measures the overlay and the routed pod network, and returns the tables.
 ///
 /// # Errors
 /// If a set-up fails.
@@ -93,7 +93,7 @@ impl Overlay {
             overlay.agents.push(host.run(move || command.stderr(Stdio::null()).spawn())??);
         }
 
-        // Like the network of a Kubernetes node, it has no resolver.
+        // Like the network of a Kubernetes node, this network has no resolver.
         let cnm = overlay.cnm.display();
         for host in overlay.hosts.iter().rev() {
             host.script(
@@ -128,14 +128,14 @@ impl Overlay {
 impl Drop for Overlay {
     fn drop(&mut self) {
         for agent in &mut self.agents {
-            // Ignore errors: it has ended already.
+            // Ignore errors: the agent may have exited already.
             let _ = agent.kill().and_then(|()| agent.wait());
         }
     }
 }
 
-/// Two hosts with the links, routes and rules that flannel creates: the reference plugins `bridge` and `portmap`, a
-/// VXLAN device with a route to the other host's subnet, masquerading, and two accept rules.
+/// Creates two hosts with the links, routes and rules that flannel creates: the reference plugins `bridge` and
+/// `portmap`, a VXLAN device with a route to the other host's subnet, masquerading, and two accept rules.
 fn wire_like_flannel(reference: &path::Path) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
@@ -163,7 +163,7 @@ fn wire_like_flannel(reference: &path::Path) -> Result<[Host; 2]> {
     Ok(hosts)
 }
 
-/// Connects the first sandbox of the host with a number by a plugin of a directory, and publishes a port.
+/// Connects the first sandbox of host `number` with a plugin from the directory `plugins`, and publishes a port.
 fn attach(host: &Host, plugins: &path::Path, number: u8, mut conf: Value) -> Result<()> {
     let add = |mut conf: Value| {
         (conf["cniVersion"], conf["name"]) = ("1.0.0".into(), "net".into());
@@ -179,14 +179,14 @@ fn attach(host: &Host, plugins: &path::Path, number: u8, mut conf: Value) -> Res
     add(json!({"type": "portmap", "runtimeConfig": ports, "prevResult": result})).map(drop)
 }
 
-/// Two nodes with the routed pod network of cnm.
+/// Creates two nodes with cnm's routed pod network.
 fn route_pods(plugins: &path::Path, mode: Mode) -> Result<[Host; 2]> {
     let (hosts, mut nodes) = (connect_hosts(1)?, Nodes::new());
     for number in [1, 2] {
         let (addresses, pod_cidrs) = (vec![[192, 0, 2, number].into()], vec![format!("10.94.{number}.0/24").parse()?]);
         nodes.insert(number.to_string(), Node { addresses, pod_cidrs, ..Node::default() });
     }
-    // The first node gets its second turn when the other one has advertised itself.
+    // Synchronize the first node again after the second node has advertised itself.
     for number in [1, 2, 1] {
         let (settings, known) = (Settings { node: number.to_string(), mode, ..Settings::default() }, nodes.clone());
         let advertisement = hosts[number - 1].run(move || {
@@ -202,7 +202,8 @@ fn route_pods(plugins: &path::Path, mode: Mode) -> Result<[Host; 2]> {
     Ok(hosts)
 }
 
-/// Two hosts with what kindnet creates: the reference plugins `ptp` and `portmap`, a direct route, and masquerading.
+/// Creates two hosts with what kindnet creates: the reference plugins `ptp` and `portmap`, a direct route, and
+/// masquerading.
 fn wire_like_kindnet(reference: &path::Path) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {

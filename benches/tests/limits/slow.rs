@@ -25,7 +25,7 @@ fn candidate_for(network: Network) -> Candidate {
     };
     let program = path.join("bridge");
     assert!(program.is_file(), "{} is missing; build it with: make", program.display());
-    // Plugins are started in another working directory.
+    // The path must be absolute, because plugins are started in another working directory.
     let path = path.canonicalize().expect("a directory that has files has a path");
     let implementation =
         if path == Path::new("/usr/lib/cni") { Implementation::Reference } else { Implementation::Ours };
