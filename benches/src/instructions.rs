@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_outputs_of_both_tools_are_read() {
+    fn the_outputs_of_perf_and_callgrind_are_parsed() {
         assert_eq!(read_perf("1234,,instructions:u,100,100.00,,\n"), Some(1234));
         assert_eq!(read_perf("<not supported>,,instructions:u,0,100.00,,\n"), None);
         assert_eq!(read_callgrind("==1== Events    : Ir\n==1== Collected : 5678\n"), Some(5678));

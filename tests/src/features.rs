@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_needs_features_is_known_by_its_module() {
+    fn a_test_that_needs_features_must_be_in_a_vm_module() {
         for file in ["tests/bridge/keys.rs", "tests/kvm.rs", "vms/keys.rs"] {
             let why = objection(Path::new(file), &[]).expect("an objection");
             assert!(why.contains("must be in a module named vm"), "{why}");

@@ -231,7 +231,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn no_two_stations_have_one_address() {
+    fn no_two_machines_have_the_same_address() {
         let plans = [Plan::hosts(MOST_HOSTS).two_cables(), Plan::hosts(MOST_HOSTS).two_cables().loopback()];
         for plan in plans.into_iter().flat_map(|plan| [plan.clone(), plan.switched()]) {
             for family in Family::ALL {

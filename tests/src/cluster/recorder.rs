@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_samples() {
+    fn percentiles_are_measured_values_without_interpolation() {
         let times = (1..=200).map(Duration::from_millis).collect();
         assert_eq!(percentiles(times), "200 samples: p50 100 ms, p99 198 ms, maximum 200 ms");
         assert_eq!(percentiles(vec![Duration::from_millis(7)]), "1 samples: p50 7 ms, p99 7 ms, maximum 7 ms");

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_taken_apart() {
+    fn a_vxlan_packet_is_decoded() {
         let packet = frame([0, 0]).vxlan(4789).expect("it is one");
         assert_eq!((packet.source.to_string(), packet.target.to_string()), ("192.0.2.1".into(), "192.0.2.2".into()));
         assert_eq!((packet.source_port, packet.length, packet.vni), (4096, 36, 100));
@@ -140,14 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn checksums_are_judged() {
+    fn udp_checksums_are_verified() {
         // The words of the pseudo header, UDP header and VXLAN header add up to 0x212e9, so their sum is 0x12eb.
         assert_eq!(frame([0xed, 0x14]).vxlan(4789).expect("it is one").checksum, Checksum::Valid);
         assert_eq!(frame([0xed, 0x15]).vxlan(4789).expect("it is one").checksum, Checksum::Invalid);
     }
 
     #[test]
-    fn fragments_are_seen() {
+    fn ip_fragments_are_recognised() {
         let mut fragment = frame([0, 0]);
         assert!(!fragment.is_fragment());
         fragment.bytes[20] = 0x40;

@@ -52,7 +52,7 @@ fn ingress_is_limited_on_the_veth_and_egress_on_an_ifb_device() {
 }
 
 #[test]
-fn limits_of_the_configuration_precede_those_of_the_runtime() {
+fn configured_limits_override_the_runtimes_limits() {
     let limits_of_runtime = json!({ "ingressRate": 8_000_000, "ingressBurst": 800_000 });
     // containerd (go-cni) capitalises the keys, and sends this burst if none is configured.
     let capitalised =

@@ -41,7 +41,7 @@ fn host_with_container() -> (TestHost, Sandbox, Sandbox) {
 }
 
 #[test]
-fn it_names_the_route_or_rule_that_cuts_containers_off() {
+fn status_names_the_route_or_rule_that_cuts_containers_off() {
     let (host, _outside, container) = host_with_container();
     host.run("ip route add default via 100.64.0.1 table 52");
     host.run("ip -6 route add default via fd7a::1 table 52");
@@ -161,7 +161,7 @@ fn a_full_range_is_a_problem_but_no_error_for_a_runtime() {
 }
 
 #[test]
-fn a_container_that_waits_for_a_port_is_a_problem_and_stays_behind_in_a_repair() {
+fn a_container_that_waits_for_a_port_is_reported_and_keeps_waiting_after_a_repair() {
     // Saved results are listed by container id. Try several names, so that one id sorts before the port holder's id.
     for name in ["two", "four", "five"] {
         wait_for_a_port(name);
@@ -215,7 +215,7 @@ fn a_default_route_that_multus_has_replaced_is_no_difference() {
 }
 
 #[test]
-fn it_says_what_it_has_not_examined() {
+fn status_says_what_it_has_not_examined() {
     let (host, _outside, _container) = host_with_container();
     let _unsaved = host.attach(&Conf::bridge("other").subnet("10.9.0.0/24"), "unsaved");
     let text = host.cnm("status");

@@ -46,7 +46,7 @@ fn containers_of_two_networks_reach_each_other() {
 }
 
 #[test]
-fn rules_of_the_administrators_chain_precede_ours() {
+fn the_administrators_chain_precedes_cnms_rules() {
     for (key, chain) in [(None, "CNI-ADMIN"), (Some("iptablesAdminChainName"), "MINE")] {
         let host = Host::new();
         let _outside = host.outside();

@@ -26,14 +26,14 @@ fn check_results(tests: &str, log: &str) -> Finished {
 }
 
 #[test]
-fn it_succeeds_if_all_tests_have_passed() {
+fn the_script_succeeds_if_all_tests_have_passed() {
     let done = check_results(TESTS, LOG);
     assert!(done.status.success(), "{}", done.text());
     assert_eq!(done.text(), "virtual machine: 3 of 3 tests passed, 2 of them in modules named vm\n");
 }
 
 #[test]
-fn it_names_tests_that_failed_or_did_not_run() {
+fn the_script_names_tests_that_failed_or_did_not_run() {
     for (from, to, name) in [
         ("test vm::keys ... ok", "test vm::keys ... FAILED", "bridge vm::keys"),
         ("test vm::keys ... ok\n", "", "bridge vm::keys"),
@@ -50,7 +50,7 @@ fn it_names_tests_that_failed_or_did_not_run() {
 }
 
 #[test]
-fn it_fails_without_a_test_in_a_module_named_vm() {
+fn the_script_fails_without_a_test_in_a_module_named_vm() {
     assert!(!check_results("", "").status.success());
     let unmarked = "/t/bridge-0a /w/tests keys::mtu\n";
     assert!(!check_results(unmarked, LOG).status.success(), "no test in a module named vm");

@@ -24,7 +24,7 @@ fn run_job(qemu: &str, seconds: u32) -> Finished {
 }
 
 #[test]
-fn it_exits_with_the_status_of_the_job() {
+fn the_script_exits_with_the_status_of_the_job() {
     for (status, code) in [("0", 0), ("1", 1), ("7", 7)] {
         // The status of QEMU is ignored.
         let done = run_job(&format!("echo {status} >\"$JOB/exit-status\"; exit 0"), 60);
@@ -33,7 +33,7 @@ fn it_exits_with_the_status_of_the_job() {
 }
 
 #[test]
-fn without_an_exit_status_it_fails_and_prints_the_console() {
+fn without_an_exit_status_the_script_fails_and_prints_the_console() {
     for (qemu, seconds, words) in [
         ("echo 'Kernel panic' >\"$JOB/console\"; exit 0", 60, ["ended without an exit status", "Kernel panic"]),
         ("exit 1", 60, ["ended without an exit status", "qemu: 1"]),

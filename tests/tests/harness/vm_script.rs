@@ -66,7 +66,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
 }
 
 #[test]
-fn it_succeeds_if_all_tests_have_passed() {
+fn the_script_succeeds_if_all_tests_have_passed() {
     let done = test_vm(&GOOD);
     assert!(done.status.success(), "{}", done.error_text());
     assert!(done.text().contains("virtual machine: 2 of 2 tests passed"), "{}", done.text());

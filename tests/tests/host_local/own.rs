@@ -34,7 +34,7 @@ fn gc_releases_addresses_that_are_not_listed() {
 }
 
 #[test]
-fn only_the_status_of_cnm_fails_if_no_address_is_free() {
+fn a_full_subnet_fails_cnm_status_but_not_cni_status() {
     let host = Host::new();
     let small = pool().version("1.1.0").subnet("10.1.2.0/24").range_set(json!([{ "subnet": "10.9.0.0/30" }]));
     let of_cnm = small.clone().with("cnm.dev/all-problems", true);

@@ -22,7 +22,7 @@ fn addresses_can_be_requested_from_three_sources_at_once() {
 }
 
 #[test]
-fn ranges_of_the_runtime_precede_those_of_the_configuration() {
+fn the_runtimes_ranges_precede_the_configured_ranges() {
     let host = Host::new();
     let conf =
         pool().subnet("10.1.2.0/24").with("runtimeConfig", json!({ "ipRanges": [[{ "subnet": "10.5.0.0/24" }]] }));

@@ -104,7 +104,7 @@ fn an_unknown_mode_or_master_is_refused() {
 }
 
 #[test]
-fn mtu_is_at_most_that_of_the_master() {
+fn mtu_is_at_most_the_masters_mtu() {
     let host = Host::new();
     let _lan = Lan::new(&host);
     host.run("ip link set eth0 mtu 1450");

@@ -112,7 +112,7 @@ mod slow {
     use super::*;
 
     #[test]
-    fn results_and_state_equal_those_of_the_reference_plugins() {
+    fn results_and_state_match_the_reference_plugins() {
         compare(&Plugins::reference(), &cases::all(), &[], &[DIFFERENCES, OLDER_DIFFERENCES]);
     }
 }

@@ -20,7 +20,7 @@ static VLAN_DIFFERENCES: &[Difference] = &[
 ];
 
 #[test]
-fn vlans_equal_those_of_the_reference_plugin() {
+fn vlans_match_the_reference_plugin() {
     require_features(&[Feature::VlanFiltering]);
     // Debian's reference plugin (1.1.1) does not have `preserveDefaultVlan` and always keeps the default VLAN.
     let vlan = |conf: Conf, id: u16| conf.with("vlan", id).with("preserveDefaultVlan", true);
@@ -67,7 +67,7 @@ static VRF_DIFFERENCES: &[Difference] = &[
 ];
 
 #[test]
-fn interfaces_equal_those_of_the_reference_plugin() {
+fn vlan_interfaces_match_the_reference_plugin() {
     require_features(&[Feature::VlanDevices]);
     let ipam = json!({ "type": "static", "addresses": [{ "address": "10.1.2.3/24", "gateway": "10.1.2.1" }],
         "routes": [{ "dst": "0.0.0.0/0" }] });
@@ -90,7 +90,7 @@ fn interfaces_equal_those_of_the_reference_plugin() {
 }
 
 #[test]
-fn vrfs_equal_those_of_the_reference_plugin() {
+fn vrfs_match_the_reference_plugin() {
     require_features(&[Feature::Vrf]);
     let network = || Conf::new("vrf", "web").with("vrfname", "blue");
     let case = |name: &str, conf: Conf| Case::new(&format!("vrf {name}"), conf).after_another_plugin();

@@ -58,7 +58,7 @@ fn del_sets_lo_down_and_is_idempotent() {
 }
 
 #[test]
-fn as_a_chained_plugin_it_returns_prev_result() {
+fn as_a_chained_plugin_loopback_returns_prev_result() {
     let host = Host::new();
     let one = host.sandbox("one");
     let before = json!({ "cniVersion": "0.3.1", "interfaces": [{ "name": "eth9", "mac": "02:00:00:00:00:01", "sandbox": one.path() }], "ips": [], "dns": { "nameservers": ["192.0.2.53"] } });

@@ -11,7 +11,7 @@ fn all_attributes() -> Conf {
 }
 
 #[test]
-fn without_changes_the_result_is_that_of_the_previous_plugin() {
+fn without_changes_the_previous_result_is_returned() {
     let (host, one, attached) = Host::with_container(&network());
     let before = host.snapshot();
     assert_eq!(host.add_chained(&tuning(), &one, &attached).result(), attached);

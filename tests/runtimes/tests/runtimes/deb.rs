@@ -210,7 +210,7 @@ fn removal_restores_debians_plugins() {
 }
 
 #[test]
-fn removal_hands_running_containers_over_and_names_the_others() {
+fn removal_reverts_containers_to_the_reference_plugins_and_names_the_exceptions() {
     let host = hosts_with_package().last().expect("Debian 13");
     let outside = host.outside();
     let [plain, _named] = ["plain", "named"].map(|name| host.sandbox(name));

@@ -60,7 +60,7 @@ impl State {
 }
 
 #[test]
-fn with_only_the_archive_two_hosts_talk_by_name_and_are_as_before_afterwards() {
+fn the_archive_connects_two_hosts_by_name_and_uninstalls_cleanly() {
     let archive = format!("cnm-{VERSION}-linux-{}.tar.gz", architecture());
     let [first, second] = [(); 2].map(|()| host_with(&Root::debian_13(), &archive));
     let lan = Lan::new(&first);

@@ -55,7 +55,7 @@ fn run(plugins: &Plugins, conf: &Conf) -> Vec<Value> {
 }
 
 #[test]
-fn queueing_disciplines_equal_those_of_the_reference_plugin() {
+fn queueing_disciplines_match_the_reference_plugin() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     for conf in [
         limits(8_000_000, 0),
@@ -73,7 +73,7 @@ fn queueing_disciplines_equal_those_of_the_reference_plugin() {
 }
 
 #[test]
-fn errors_contain_those_of_the_reference_plugin() {
+fn errors_contain_the_reference_plugins_messages() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     for conf in [
         bandwidth().with("ingressRate", 8000),

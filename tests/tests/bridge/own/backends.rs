@@ -51,7 +51,7 @@ fn nftables_is_the_default_and_starts_no_program() {
 }
 
 #[test]
-fn iptables_rules_equal_those_of_the_reference_plugin() {
+fn iptables_rules_match_the_reference_plugin() {
     let host = Host::new();
     let conf = nat_network().with("ipMasqBackend", "iptables");
     let _ = host.attach(&conf, "one");

@@ -17,7 +17,7 @@ fn addresses_are_not_tentative_after_add() {
 }
 
 #[test]
-fn dns_of_the_configuration_precedes_that_of_ipam() {
+fn configured_dns_overrides_dns_from_ipam() {
     let host = Host::new();
     host.write_file("/etc/cni/resolv.conf", "nameserver 192.0.2.53\nsearch lease.example\n");
     let from_lease = ipv4_network().ipam("resolvConf", "/etc/cni/resolv.conf");

@@ -22,7 +22,7 @@ fn status_succeeds_before_and_after_the_first_add() {
 }
 
 #[test]
-fn only_the_status_of_cnm_fails_if_no_address_is_free() {
+fn a_full_subnet_fails_cnm_status_but_not_cni_status() {
     let host = Host::new();
     let small = Conf::bridge("web").version("1.1.0").range_set(json!([{ "subnet": "10.1.2.0/30" }]));
     host.status(&small).succeeds_silently();

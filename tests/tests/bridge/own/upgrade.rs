@@ -10,7 +10,7 @@ fn filtered_network() -> Conf {
 }
 
 #[test]
-fn our_plugin_deletes_containers_of_the_reference_plugin() {
+fn cnm_deletes_containers_of_the_reference_plugin() {
     for with_prev_result in [true, false] {
         let host = Host::new();
         let reference = Plugins::reference();
@@ -26,7 +26,7 @@ fn our_plugin_deletes_containers_of_the_reference_plugin() {
 }
 
 #[test]
-fn our_plugin_cleans_up_after_the_reference_plugin_if_the_namespace_was_deleted() {
+fn cnm_cleans_up_after_the_reference_plugin_if_the_namespace_was_deleted() {
     let host = Host::new();
     let one = host.sandbox("one");
     let result = host.call("ADD", &filtered_network(), &one).with_plugins(&Plugins::reference()).run().result();
@@ -65,7 +65,7 @@ fn both_plugins_can_use_the_same_bridge_and_subnet() {
 /// because its iptables chain is missing. The second DEL, which runtimes try, succeeds. cnm's nftables elements stay
 /// until the next DEL or GC of cnm's plugin, or a reboot.
 #[test]
-fn the_reference_plugin_deletes_our_containers_except_the_nftables_elements() {
+fn the_reference_plugin_deletes_cnms_containers_except_the_nftables_elements() {
     let host = Host::new();
     host.prepare_network(&nat_network());
     let one = host.sandbox("one");

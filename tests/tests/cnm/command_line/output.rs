@@ -235,7 +235,7 @@ fn without_cni_path_plugins_are_found_in_the_usual_directories() {
 }
 
 #[test]
-fn errors_are_json_with_json() {
+fn the_json_flag_prints_errors_as_json() {
     let host = TestHost::new();
     let output = host.run_cnm("connect nothing web --json");
     assert_eq!((output.status.code(), output.text().as_str()), (Some(1), ""));

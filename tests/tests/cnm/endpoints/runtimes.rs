@@ -65,7 +65,7 @@ cnm disconnect web own && cnm disconnect tuned own
 "#;
 
 #[test]
-fn a_rootless_runtime_has_its_own_locks_and_state_beside_those_of_root() {
+fn a_rootless_runtime_shares_no_locks_or_state_with_root() {
     let host = TestHost::new();
     host.cnm("network create --subnet 10.80.0.0/24 web");
     host.add_network("tuned", "1.0.0", json!([{"type": "bridge"}, {"type": "tuning", "mtu": 1400}]));

@@ -9,7 +9,7 @@ use crate::test_host::TestHost;
 const RESULTS: &str = "/var/lib/cni/results";
 
 #[test]
-fn the_file_is_that_of_libcni() {
+fn the_saved_result_has_libcnis_format() {
     let host = TestHost::new();
     let _web = host.sandbox("web");
     host.add_fake_plugin("first");
@@ -182,7 +182,7 @@ fn a_connect_that_was_killed_during_add_is_undone_by_the_next_one() {
 }
 
 #[test]
-fn variables_replace_options() {
+fn environment_variables_can_replace_options() {
     let host = TestHost::new()
         .with_variable("CNI_IFNAME", "net7")
         .with_variable("CNI_ARGS", "A=1")

@@ -49,7 +49,7 @@ fn call_driver(host: &TestHost, prefix: &str, command: &str, sandbox: &str) -> F
 }
 
 #[test]
-fn a_network_with_a_key_of_cnm_is_connected_checked_repaired_and_removed_by_its_plugins() {
+fn a_network_with_a_cnm_only_key_uses_cnms_plugins_for_every_command() {
     let host = host_with_both();
     let outside = host.outside();
     host.cnm("network create --disable-dns --subnet 10.80.0.0/24 -o icc=false web");
@@ -152,7 +152,7 @@ fn connect_fails_without_the_plugins_of_cnm_and_names_file_key_and_remedy() {
 }
 
 #[test]
-fn a_plain_network_gets_the_first_plugins() {
+fn a_network_without_cnm_only_keys_uses_the_first_plugins_in_cni_path() {
     let host = host_with_both();
     add_web(&host, &json!({"icc": true, "internal": false, "trustedInterfaces": []}));
     let _one = host.sandbox("one");

@@ -43,7 +43,7 @@ fn containers_of_a_new_network_reach_each_other_and_the_outside() {
 
 /// Packets of 1500 bytes are too large for a VPN.
 #[test]
-fn a_new_network_has_the_mtu_of_the_way_out() {
+fn a_new_network_has_the_mtu_of_the_uplink() {
     let host = TestHost::new();
     let _outside = host.outside();
     let mtu = |network: &str| conflist(&host, network)["plugins"][0]["mtu"].clone();

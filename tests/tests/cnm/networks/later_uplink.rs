@@ -17,7 +17,7 @@ fn host_with_container(prepare: impl FnOnce(&TestHost)) -> TestHost {
 }
 
 #[test]
-fn status_reports_it_and_repair_asks_its_routers() {
+fn status_reports_a_later_uplink_and_repair_sends_router_solicitations() {
     let host = host_with_container(|host| host.set_sysctl("net/ipv6/conf/default/accept_dad", "0"));
     let outside = host.outside();
     host.run("ip link add other type veth peer name to-container");
@@ -40,7 +40,7 @@ fn status_reports_it_and_repair_asks_its_routers() {
 }
 
 #[test]
-fn the_watcher_lets_it_accept_router_advertisements() {
+fn the_watcher_lets_a_later_uplink_accept_router_advertisements() {
     let host = host_with_container(|_| {});
     let watcher = Watcher::start(&host, "/run/conf");
     let _outside = host.outside();
@@ -49,7 +49,7 @@ fn the_watcher_lets_it_accept_router_advertisements() {
 }
 
 #[test]
-fn it_stays_as_it_is_if_the_administrator_has_enabled_forwarding() {
+fn a_later_uplink_is_not_changed_if_the_administrator_has_enabled_forwarding() {
     let host = host_with_container(|host| host.set_sysctl("net/ipv6/conf/all/forwarding", "1"));
     let _outside = host.outside();
     host.cnm("repair");

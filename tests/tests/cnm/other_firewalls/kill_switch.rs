@@ -32,7 +32,7 @@ fn follow_advice(host: &TestHost, network: &str) {
 }
 
 #[test]
-fn containers_stay_inside_until_the_administrator_follows_the_advice() {
+fn a_kill_switch_blocks_containers_until_the_administrator_follows_the_advice() {
     for output in OUTPUTS {
         let host = host_with_network();
         let outside = host.outside();

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{BANNED, Firewall, Site};
 
 #[test]
-fn a_rule_decides_first_if_it_was_added_before_after_or_before_a_repair() {
+fn a_host_rule_takes_precedence_whenever_it_was_added() {
     for site in Site::all() {
         site.drop_by_policy();
         site.ban();
@@ -62,7 +62,7 @@ fn the_watcher_follows_the_policy_and_appended_rules() {
 }
 
 #[test]
-fn logging_and_refusing_at_the_end_are_the_default() {
+fn final_log_and_reject_rules_count_as_the_chains_default() {
     for firewall in [Firewall::Iptables, Firewall::Legacy, Firewall::Nftables] {
         let site = Site::new(firewall, json!({}));
         let chains = "add table inet filter ; add chain inet filter last ; \
@@ -110,7 +110,7 @@ fn a_refusal_at_the_top_of_iptables_keeps_the_ports_closed() {
 
 /// nft adds an implicit match to a `reject with …` rule.
 #[test]
-fn rejections_with_a_certain_response_are_the_default_but_that_of_a_family_is_not() {
+fn reject_with_a_type_counts_as_default_but_rejecting_one_family_does_not() {
     let site = Site::new(Firewall::Nftables, json!({}));
     site.drop_by_policy();
     site.ban();

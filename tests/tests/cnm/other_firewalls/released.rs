@@ -134,7 +134,7 @@ fn ufw_decides_if_it_is_enabled_after_the_upgrade() {
 }
 
 #[test]
-fn the_key_that_had_no_effect_with_a_gateway_mode_closes_ports_aloud() {
+fn upgrade_reports_ports_closed_by_a_key_that_gateway_modes_used_to_ignore() {
     for site in Site::all() {
         site.set_key(0, "gatewayModeIPv4", "nat");
         site.set_for_network(Some(false));

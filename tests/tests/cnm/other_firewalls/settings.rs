@@ -60,7 +60,7 @@ fn the_settings_hold_for_unprotected_networks_and_ptp() {
 
 /// nerdctl and Nomad have no file in cnm's directory.
 #[test]
-fn a_new_container_brings_the_setting_and_an_older_one_does_not_undo_it() {
+fn a_new_container_applies_the_setting_and_an_older_container_does_not_undo_it() {
     for firewall in [Firewall::Iptables, Firewall::Nftables] {
         let site = Site::new(firewall, json!({"acceptPublishedPorts": true}));
         site.set_key(0, "gatewayModeIPv4", "nat");

@@ -61,7 +61,7 @@ fn assert_published(outside: &Sandbox, container: &Sandbox, port: u16) {
 }
 
 #[test]
-fn a_new_container_gets_the_port_of_one_in_the_file() {
+fn a_new_container_can_publish_a_port_that_saved_rules_still_contain() {
     for backend in ["nftables", "iptables"] {
         let (host, outside) = new_host(backend);
         let _old = connect(&host, "old", 8080);
@@ -76,7 +76,7 @@ fn a_new_container_gets_the_port_of_one_in_the_file() {
 
 /// The new container gets the old container's address, to which the saved rules forward the port.
 #[test]
-fn a_port_in_the_file_does_not_lead_to_a_new_container() {
+fn a_port_in_saved_rules_does_not_lead_to_a_new_container() {
     for backend in ["nftables", "iptables"] {
         let (host, _outside) = new_host(backend);
         let _old = connect(&host, "old", 18080);
@@ -146,7 +146,7 @@ fn a_reload_does_not_end_the_port_of_a_running_container() {
 }
 
 #[test]
-fn the_file_may_have_another_network_or_other_options_for_the_bridge() {
+fn saved_rules_may_have_another_network_or_other_options_for_the_bridge() {
     let wider = json!({"ipam": {"type": "host-local", "subnet": "10.80.0.0/16"}});
     let internal = json!({"internal": true, "isDefaultGateway": false, "isGateway": true, "ipMasq": false});
     for (network, keys) in [("web", &wider), ("web", &internal), ("other", &wider), ("other", &internal)] {
@@ -166,7 +166,7 @@ fn the_file_may_have_another_network_or_other_options_for_the_bridge() {
 }
 
 #[test]
-fn a_file_does_not_open_what_the_configuration_has_closed_since() {
+fn saved_rules_do_not_open_what_the_configuration_has_closed_since() {
     for (backend, has_nftables_file) in
         [("nftables", true), ("nftables", false), ("iptables", true), ("iptables", false)]
     {

@@ -120,7 +120,7 @@ fn a_failure_is_logged_once_and_tried_again() {
 }
 
 #[test]
-fn a_sample_that_cannot_be_repaired_leads_to_the_other_containers() {
+fn the_other_containers_are_checked_if_the_sampled_container_cannot_be_repaired() {
     let host = TestHost::new();
     let _outside = host.outside();
     // The watcher checks one sample container of each network, here the container with a published port.

@@ -52,7 +52,7 @@ fn what_scripts_read_from_a_release_is_unchanged() {
 }
 
 #[test]
-fn only_additions_are_no_difference() {
+fn the_golden_comparison_accepts_only_additions() {
     let count_differences = |old: Value, new: Value| {
         let mut differences = Vec::new();
         compare("", &old, &new, &mut differences);

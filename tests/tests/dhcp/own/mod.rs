@@ -144,7 +144,7 @@ fn a_container_on_a_bridge_with_an_uplink_gets_an_address() {
 }
 
 #[test]
-fn it_works_with_udhcpd() {
+fn a_container_gets_a_lease_from_udhcpd() {
     let host = Host::new();
     let lan = Lan::new(&host);
     let _server = udhcpd(&lan, "");

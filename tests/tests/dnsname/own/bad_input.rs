@@ -29,7 +29,7 @@ fn names_that_dns_cannot_have_are_left_out_with_a_warning() {
 }
 
 #[test]
-fn it_must_be_a_chained_plugin() {
+fn dnsname_must_be_a_chained_plugin() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     host.assert_add_fails(&web.dns, 7, &["must be called as chained plugin"]);
 }

@@ -94,7 +94,7 @@ fn an_internal_network_can_have_a_server_in_one_of_its_containers() {
 }
 
 #[test]
-fn the_response_of_a_slow_server_counts() {
+fn the_response_of_a_slow_upstream_server_is_used() {
     let ((host, _server), web) = (host_with_server(), Network::new("web", 1));
     let app = web.attach(&host, "app", &[]);
     let response = exchange(&app.sandbox, RESOLVER, Transport::Udp, &query("slow.example.com", TYPE::A));
@@ -102,7 +102,7 @@ fn the_response_of_a_slow_server_counts() {
 }
 
 #[test]
-fn a_server_that_fails_leads_to_the_next() {
+fn the_next_upstream_server_is_queried_if_one_fails() {
     let ((host, _first), web) = (host_with_server(), Network::new("web", 1));
     let _second = UpstreamServer::start(&host, SECOND_SERVER);
     let app = web.attach(&host, "app", &[]);

@@ -25,7 +25,7 @@ fn assert_not_mentioned(host: &Host, texts: &[&str], why: &str) {
 }
 
 #[test]
-fn our_plugin_checks_and_removes_rules_of_the_reference_plugin() {
+fn cnm_checks_and_removes_rules_of_the_reference_plugin() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     for legacy in [false, true] {
         for backend in ["", "iptables", "nftables"] {
@@ -65,7 +65,7 @@ fn our_plugin_checks_and_removes_rules_of_the_reference_plugin() {
 /// With iptables, cnm writes the reference plugin's rules, plus an owner comment and rules for published ports. The
 /// reference plugin leaves these additions, and cnm's next GC deletes them.
 #[test]
-fn the_reference_plugin_checks_and_removes_our_iptables_rules() {
+fn the_reference_plugin_checks_and_removes_cnms_iptables_rules() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     let host = Host::new();
     host.run(IPTABLES_DROPS);
@@ -95,7 +95,7 @@ fn chains(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn the_order_of_iptables_rules_equals_that_of_the_reference_plugin() {
+fn the_order_of_iptables_rules_matches_the_reference_plugin() {
     for (policy, admin) in [("open", ""), ("same-bridge", "MINE")] {
         let made = [Plugins::under_test(), Plugins::reference()].map(|plugins| {
             let host = Host::new();
@@ -124,7 +124,7 @@ fn the_order_of_iptables_rules_equals_that_of_the_reference_plugin() {
 }
 
 #[test]
-fn our_plugin_uses_the_chains_of_the_reference_plugin() {
+fn cnm_uses_the_chains_of_the_reference_plugin() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     let host = Host::new();
     host.run(IPTABLES_DROPS);

@@ -5,7 +5,7 @@ use cnm_tests::{Host, Lan, Plugins};
 use crate::dual_stack_network;
 
 #[test]
-fn our_plugin_checks_and_deletes_containers_of_the_reference_plugin() {
+fn cnm_checks_and_deletes_containers_of_the_reference_plugin() {
     let host = Host::new();
     let _lan = Lan::new(&host);
     host.prepare_network(&dual_stack_network());
@@ -24,7 +24,7 @@ fn our_plugin_checks_and_deletes_containers_of_the_reference_plugin() {
 }
 
 #[test]
-fn the_reference_plugin_checks_and_deletes_our_containers() {
+fn the_reference_plugin_checks_and_deletes_cnms_containers() {
     let host = Host::new();
     let _lan = Lan::new(&host);
     host.prepare_network(&dual_stack_network());

@@ -34,7 +34,7 @@ fn neighbours(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn add_writes_the_containers_of_this_host_and_keeps_those_of_others() {
+fn add_writes_entries_for_local_containers_and_keeps_remote_entries() {
     let site = Site::new();
     let (first, result) = site.attach(&evpn(), "first");
     assert_eq!(result.ip().to_string(), "10.94.1.2");
@@ -133,7 +133,7 @@ fn saved_parts(expires: &str) -> String {
 }
 
 #[test]
-fn while_the_agent_does_not_run_add_uses_the_parts_that_it_has_saved() {
+fn while_the_agent_is_down_add_uses_its_saved_host_subnets() {
     let site = Site::new();
     site.write_file("/var/lib/cni/overlay-agent/id", "7");
     site.write_file("/var/lib/cni/overlay-agent/42.json", saved_parts("99999999999"));
@@ -157,7 +157,7 @@ fn an_agent_that_has_claimed_nothing_yet_is_not_needed_on_a_host_with_containers
 }
 
 #[test]
-fn without_the_agent_a_host_of_a_cluster_needs_a_part_that_is_still_its_own() {
+fn without_the_agent_a_cluster_host_needs_a_valid_claim_of_its_host_subnet() {
     let site = Site::new();
     site.write_file("/var/lib/cni/overlay-agent/id", "7");
     let words = ["overlay-agent does not run", "no part of 10.94.0.0/16", "systemctl start overlay-agent"];

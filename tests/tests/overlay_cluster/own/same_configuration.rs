@@ -16,7 +16,7 @@ fn shared_conf(cluster: &Cluster) -> Conf {
 }
 
 #[test]
-fn each_host_has_its_part_of_the_subnet_and_reaches_all_containers() {
+fn each_host_has_its_host_subnet_and_reaches_all_containers() {
     let cluster = Cluster::build(Plan::hosts(3).switched());
     let conf = shared_conf(&cluster);
     let containers: Vec<_> = cluster.hosts().map(|host| host.attach(&conf, &format!("web{}", host.number()))).collect();
@@ -36,7 +36,7 @@ fn each_host_has_its_part_of_the_subnet_and_reaches_all_containers() {
 }
 
 #[test]
-fn two_hosts_with_the_same_part_are_refused() {
+fn two_hosts_with_the_same_host_subnet_are_refused() {
     // On a routed underlay, the address of each host ends with 1.
     let cluster = Cluster::build(Plan::hosts(2));
     let conf = shared_conf(&cluster);

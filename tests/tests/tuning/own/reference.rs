@@ -38,7 +38,7 @@ fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
 }
 
 #[test]
-fn results_and_interfaces_equal_those_of_the_reference_plugin() {
+fn results_and_interfaces_match_the_reference_plugin() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     let sysctls = json!({ "net.core.somaxconn": "517", "net.ipv4.conf.IFNAME.arp_filter": "1" });
     for conf in [
@@ -60,7 +60,7 @@ fn results_and_interfaces_equal_those_of_the_reference_plugin() {
 }
 
 #[test]
-fn errors_contain_those_of_the_reference_plugin() {
+fn errors_contain_the_reference_plugins_messages() {
     let (ours, reference) = (Plugins::under_test(), Plugins::reference());
     for conf in [tuning().with("sysctl", json!({ "kernel.hostname": "x" })), tuning().with("runtimeConfig", 7)] {
         let (own, theirs) = (run(&ours, &conf), run(&reference, &conf));

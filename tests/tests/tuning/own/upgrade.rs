@@ -28,7 +28,7 @@ fn each_plugin_checks_and_restores_the_changes_of_the_other() {
 }
 
 #[test]
-fn our_add_keeps_the_original_values_that_the_reference_plugin_has_saved() {
+fn add_keeps_the_original_values_that_the_reference_plugin_has_saved() {
     let (host, one, attached) = Host::with_container(&network());
     let original = one.link("eth0");
     let first = tuning().with("mac", "02:00:00:00:00:77").prev_result(&attached);

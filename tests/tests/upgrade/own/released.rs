@@ -43,12 +43,12 @@ fn install_replaces_the_daemons_of_0_3_0() {
 }
 
 #[test]
-fn the_installation_of_0_2_0_goes_back_to_it() {
+fn installing_0_2_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.2.0"));
 }
 
 #[test]
-fn the_installation_of_0_3_0_goes_back_to_it() {
+fn installing_0_3_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.3.0"));
 }
 
@@ -123,7 +123,7 @@ fn assert_overlays_work(version: &str) {
 
 /// Hosts of 0.1.0-beta do not claim their host subnet: their address selects it.
 #[test]
-fn hosts_of_both_versions_have_different_parts_of_the_subnet() {
+fn old_and_new_hosts_get_different_host_subnets() {
     let (old, new) = (Plugins::released("0.1.0-beta"), Plugins::under_test());
     // On a routed underlay, the address of each host ends with 1.
     let cluster = Cluster::build_with_plugins(Plan::hosts(3), new.clone());

@@ -161,7 +161,7 @@ fn a_vlan_gateway_of_the_reference_plugin_is_used() {
 }
 
 #[test]
-fn the_reference_plugin_uses_and_deletes_our_vlans() {
+fn the_reference_plugin_uses_and_deletes_cnms_vlans() {
     require_features(&[Feature::VlanFiltering]);
     let host = Host::new();
     let conf = gateway();

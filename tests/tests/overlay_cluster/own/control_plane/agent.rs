@@ -56,7 +56,7 @@ fn hosts_find_each_other_after_all_agents_were_started_again() {
 }
 
 #[test]
-fn a_host_that_two_others_cannot_reach_from_each_other_is_not_dead() {
+fn hosts_that_cannot_reach_each_other_directly_are_not_declared_dead() {
     let fabric = Fabric::<Agents>::with_hosts(4);
     let _containers = fabric.attach_everywhere();
     let recorder = fabric.cluster.record_changes();
@@ -74,7 +74,7 @@ fn a_host_that_two_others_cannot_reach_from_each_other_is_not_dead() {
 }
 
 #[test]
-fn a_network_that_differs_from_that_of_other_hosts_is_refused() {
+fn a_network_that_other_hosts_define_differently_is_refused() {
     let fabric = Fabric::<Agents>::with_hosts(3);
     let _containers = [fabric.attach(1, "web1"), fabric.attach(2, "web2")];
     fabric.assert_tables_exact(&[1, 2]);

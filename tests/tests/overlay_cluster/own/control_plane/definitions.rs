@@ -28,7 +28,7 @@ fn an_internal_overlay_is_internal_on_a_host_that_creates_it_without_the_flag() 
 }
 
 #[test]
-fn both_hosts_report_an_overlay_that_is_internal_on_only_one_and_a_new_host_gets_that_one() {
+fn a_conflict_about_internal_is_reported_and_a_new_host_gets_the_internal_definition() {
     let (first, second, lan) = two_members();
     first.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");
     let (web, _) = first.connect("shop", "web");
@@ -55,7 +55,7 @@ fn both_hosts_report_an_overlay_that_is_internal_on_only_one_and_a_new_host_gets
 }
 
 #[test]
-fn a_local_network_does_not_hide_an_overlay_in_silence() {
+fn a_local_network_does_not_silently_hide_an_overlay() {
     let (first, second, _lan) = two_members();
     let id = first.cnm("network create -d overlay shop");
     second.wait_for_network("shop");
@@ -87,7 +87,7 @@ fn an_overlay_exists_on_all_hosts_while_its_creator_is_down() {
 }
 
 #[test]
-fn a_network_that_is_created_again_is_the_new_one_and_hosts_with_the_old_one_are_named() {
+fn a_recreated_network_wins_and_hosts_with_the_old_definition_are_named() {
     let (first, second, lan) = two_members();
     first.cnm("network create -d overlay --disable-dns --subnet 10.94.0.0/16 shop");
     let _old = second.connect("shop", "old");
@@ -111,7 +111,7 @@ fn a_network_that_is_created_again_is_the_new_one_and_hosts_with_the_old_one_are
 }
 
 #[test]
-fn what_the_user_leaves_out_is_taken_over_and_a_contradiction_is_refused() {
+fn omitted_options_are_inherited_and_conflicting_options_are_refused() {
     let (first, second, _lan) = two_members();
     let options = "-o com.docker.network.bridge.enable_icc=0 -o ipMasq=false -o metric=7";
     first.cnm(&format!("network create -d overlay {options} --label team=a --subnet 10.94.0.0/16 shop"));

@@ -141,7 +141,7 @@ fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
 /// A plugin holds the lock for a second or more when it starts the DNS server.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "nothing happens that the test could wait for")]
-fn an_agent_that_waits_for_the_lock_of_the_dns_server_is_not_silent() {
+fn an_agent_that_waits_for_the_dns_lock_keeps_sending_heartbeats() {
     let hosts = Hosts::new();
     let (first, second) = (hosts.fabric.host(1), hosts.fabric.host(2));
     let _one = hosts.attach(2, "one", "web");

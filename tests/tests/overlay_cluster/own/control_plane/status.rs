@@ -68,7 +68,7 @@ fn a_host_that_is_switched_off_is_a_problem_only_where_it_had_containers() {
 }
 
 #[test]
-fn subnets_with_a_host_are_refused_and_those_with_two_names_are_reported() {
+fn a_subnet_that_contains_a_host_is_refused_and_a_subnet_of_two_networks_is_reported() {
     let (first, second, lan) = two_members();
     // A host at another site, which the others reach by their default route.
     let mut far = Member::new(3);

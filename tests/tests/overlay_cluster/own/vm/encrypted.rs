@@ -133,7 +133,7 @@ fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_t
 }
 
 #[test]
-fn closed_ports_are_reported_and_the_mtu_follows_that_of_the_host() {
+fn closed_ports_are_reported_and_the_mtu_follows_the_underlay() {
     require_features(&[Feature::WireGuard]);
     let cluster = Cluster::with_hosts(2);
     let (first, second) = (cluster.host(1), cluster.host(2));

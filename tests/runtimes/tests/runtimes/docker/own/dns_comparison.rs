@@ -106,7 +106,7 @@ struct Client {
 }
 
 #[test]
-fn responses_differ_from_those_of_docker_only_as_listed() {
+fn responses_differ_from_dockers_responses_only_as_listed() {
     let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     docker.write_file("/etc/resolv.conf", UPSTREAM.map(|server| format!("nameserver {server}\n")).concat());
     let _servers = [UPSTREAM[1], UPSTREAM[2]].map(|address| UpstreamServer::start(&docker, address));

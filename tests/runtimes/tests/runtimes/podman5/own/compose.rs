@@ -8,7 +8,7 @@ use crate::compose::check_project;
 const SOCKET: &str = "/run/podman.sock";
 
 #[test]
-fn services_of_docker_compose_use_our_bridge() {
+fn services_of_docker_compose_use_cnm_bridge() {
     // Declare the service first, so that the machine is dropped before it and ends all processes.
     let _service;
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::debian_13())));

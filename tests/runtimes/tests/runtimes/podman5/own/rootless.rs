@@ -41,7 +41,7 @@ fn host_binding_has_no_effect() {
 
 /// With the kernel's default MTU of 1500, transfers take ten times as long.
 #[test]
-fn a_new_network_has_the_mtu_of_the_way_out() {
+fn a_new_network_has_the_mtu_of_the_uplink() {
     let podman = RootlessPodman::new();
     let _outside = podman.outside();
     let mtu = |network: &str| {

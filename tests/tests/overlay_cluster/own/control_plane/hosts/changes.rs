@@ -54,7 +54,7 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
 
 /// The new host has the dead host's address, as if a DHCP server had reassigned it.
 #[test]
-fn a_new_host_with_the_address_of_a_dead_one_gets_another_part_and_another_mac_address() {
+fn a_new_host_with_a_dead_hosts_address_gets_another_host_subnet_and_mac_address() {
     let mut cluster = Cluster::build(Plan::hosts(2).switched());
     let mut agents = Agents::start(&cluster);
     let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).subnet("10.94.0.0/16").with_nat();

@@ -19,7 +19,7 @@ fn a_host_with_another_key_is_named() {
 }
 
 #[test]
-fn the_key_can_be_replaced_while_the_agents_run() {
+fn the_key_can_be_rotated_while_the_agents_run() {
     let fabric = Fabric::<Agents>::with_hosts(3);
     let containers = fabric.attach_everywhere();
     let old = AGENT_KEY;

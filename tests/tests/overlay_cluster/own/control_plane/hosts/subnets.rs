@@ -25,7 +25,7 @@ fn two_hosts_cannot_assign_the_same_addresses() {
 }
 
 #[test]
-fn hosts_whose_addresses_end_alike_get_different_parts_of_the_subnet() {
+fn hosts_whose_addresses_end_alike_get_different_host_subnets() {
     // On a routed underlay, the address of each host ends with 1.
     let cluster = Cluster::build(Plan::hosts(5));
     let agents = Agents::start(&cluster);
@@ -62,7 +62,7 @@ fn an_address_of_a_container_on_another_host_is_refused() {
 }
 
 #[test]
-fn a_host_whose_part_is_full_gets_another_one() {
+fn a_host_with_a_full_host_subnet_claims_another() {
     let mut fabric = Fabric::<Agents>::with_hosts(2);
     let range = json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 29 }]);
     fabric.conf = fabric.conf.clone().without("ipam").range_set(range);
@@ -88,7 +88,7 @@ fn a_host_whose_part_is_full_gets_another_one() {
 }
 
 #[test]
-fn containers_stay_connected_if_both_sides_of_a_partition_have_claimed_one_part() {
+fn containers_stay_connected_if_both_sides_of_a_partition_claim_the_same_host_subnet() {
     // The address of each host ends with 1, so each wants the same host subnet.
     let cluster = Cluster::build(Plan::hosts(3));
     cluster.partition(&[1, 3], &[2]);

@@ -8,17 +8,17 @@ use serde_json::json;
 use crate::own::control_plane::ingress::PORT;
 
 #[test]
-fn the_command_after_the_agent_publishes_the_port_on_all_hosts() {
+fn repair_ingress_after_the_agents_start_publishes_the_port_on_all_hosts() {
     assert_port_is_published(|_| {}, |_| {});
 }
 
 #[test]
-fn the_command_may_run_before_the_agent_knows_other_hosts() {
+fn repair_ingress_may_run_before_the_agent_knows_other_hosts() {
     assert_port_is_published(|cluster| cluster.partition(&[1], &[2]), Cluster::heal);
 }
 
 #[test]
-fn the_command_may_run_before_the_agent_has_its_address() {
+fn repair_ingress_may_run_before_the_agent_has_its_address() {
     let change = |verb: &'static str| {
         move |cluster: &Cluster| {
             let host = cluster.host(2);

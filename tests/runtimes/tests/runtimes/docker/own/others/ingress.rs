@@ -32,7 +32,7 @@ fn assert_first_host_answers(cluster: &Cluster, containers: &[(&str, Sandbox)]) 
 }
 
 #[test]
-fn every_host_spreads_connections_over_the_containers_of_all_hosts() {
+fn every_host_load_balances_over_the_containers_of_all_hosts() {
     let cluster = Cluster::build(Plan::hosts(3).switched().root(&Root::with_docker()));
     let _configured = Agents::configure(&cluster);
     let mut agents: Vec<Running> = Vec::new();

@@ -111,7 +111,7 @@ fn a_network_whose_file_is_damaged_is_named_and_can_be_removed() {
 }
 
 #[test]
-fn calls_that_the_driver_has_missed_are_made_up_for() {
+fn the_driver_recovers_from_missed_calls() {
     let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let _outside = docker.outside();
     docker.command(CREATE);
