@@ -119,7 +119,7 @@ fn check_reports_a_flushed_chain_and_repair_restores_it() {
     let one = web.attach(&host, "one", &[]);
     for chain in ["redirect-dns", "restore-dns", "queries", "responses"] {
         one.sandbox.run(&format!("nft flush chain inet cnm-resolver {chain}"));
-        web.check(&host, &one).fails_with(100, &["firewall rule for DNS questions"]);
+        web.check(&host, &one).fails_with(100, &["firewall rule for DNS queries"]);
         web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
         assert_answers(&one, web.servers);
     }

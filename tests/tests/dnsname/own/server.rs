@@ -74,7 +74,7 @@ fn check_reports_a_deleted_rule_and_missing_names() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &["db"]);
     one.sandbox.run("nft flush ruleset");
-    web.check(&host, &one).fails_with(100, &["firewall rule for DNS questions", "/one"]);
+    web.check(&host, &one).fails_with(100, &["firewall rule for DNS queries", "/one"]);
     web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
     web.check(&host, &one).succeeds_silently();
     one.sandbox.assert_resolves(RESOLVER, "db", &one.addresses());
