@@ -208,7 +208,7 @@ pub(crate) fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, S
 }
 
 fn open(path: &str) -> Result<Sandbox, String> {
-    Sandbox::open(path, false).map_err(|error| format!("cannot open {path}: {error}"))
+    Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
 /// Deletes the redirection rules in a sandbox if `is_selected` returns true for their method.

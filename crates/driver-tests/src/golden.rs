@@ -192,7 +192,7 @@ fn host_after_previous_plugins(case: &Path, prev_result: &AddResult) -> FakeKern
     let gateway = |ip: &Ip| {
         let gateway = ip.gateway.filter(|gateway| ip.address.contains(gateway))?;
         let net = format!("{gateway}/{}", ip.address.prefix_len()).parse().unwrap();
-        Some(Change::AddAddress(LinkName::Index(link), Address::new(net, true)))
+        Some(Change::AddAddress(LinkName::Index(link), Address::without_dad(net)))
     };
     let gateways: Vec<_> = prev_result.ips.iter().filter_map(gateway).collect();
     // Ignore EEXIST: two addresses of one subnet have the same gateway.

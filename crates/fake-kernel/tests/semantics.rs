@@ -43,7 +43,7 @@ fn up(memory: &mut FakeKernel, netns: Netns, link: &str, up: bool) {
 }
 
 fn address(net: &str) -> Address {
-    Address::new(net.parse().unwrap(), true)
+    Address::without_dad(net.parse().unwrap())
 }
 
 fn add_address(memory: &mut FakeKernel, netns: Netns, link: &str, net: &str) -> Result<(), i32> {

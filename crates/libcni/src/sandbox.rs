@@ -80,7 +80,7 @@ impl Sandbox {
     /// Code 8 if it is not a network namespace.
     pub fn open(&self) -> Result<Linux, Error> {
         // The plugin `host` needs the host's network namespace. Other plugins refuse it.
-        let sandbox = linux::Sandbox::open(&self.path, true).map_err(|error| self.open_error(&error))?;
+        let sandbox = linux::Sandbox::open_allowing_host(&self.path).map_err(|error| self.open_error(&error))?;
         Linux::open(Some(sandbox)).map_err(|error| self.kernel_error(&error))
     }
 

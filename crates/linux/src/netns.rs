@@ -117,8 +117,19 @@ impl Sandbox {
     /// Opens the network namespace at `path`. The calling thread must be in the host's network namespace.
     ///
     /// # Errors
-    /// See [`SandboxError`]. If `allow_host` is set, the host's network namespace is no error.
-    pub fn open(path: &str, allow_host: bool) -> Result<Self, SandboxError> {
+    /// See [`SandboxError`]. The host's own network namespace is refused.
+    pub fn open(path: &str) -> Result<Self, SandboxError> {
+        let sandbox = Self::open_allowing_host(path)?;
+        let opened = sandbox.netns.file.metadata().map_err(SandboxError::Unreadable)?;
+        let host = sandbox.netns.host.metadata().map_err(SandboxError::Unreadable)?;
+        if opened.dev() == host.dev() && opened.ino() == host.ino() {
+            return Err(SandboxError::HostNetns);
+        }
+        Ok(sandbox)
+    }
+
+    /// Opens a network namespace like [`Sandbox::open`], but also accepts the host's own namespace.
+    pub fn open_allowing_host(path: &str) -> Result<Self, SandboxError> {
         // With `O_NONBLOCK`, opening a FIFO does not wait for a writer.
         let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
         let file = file.map_err(|error| match error.kind() {
@@ -131,12 +142,6 @@ impl Sandbox {
         }
         let host_socket = Netlink::open(netlink::ROUTE).map_err(SandboxError::Unreadable)?;
         let host = open_netns_of(&host_socket).map_err(SandboxError::Unreadable)?;
-        let identity = |file: &File| file.metadata().map(|meta| (meta.dev(), meta.ino()));
-        let is_host =
-            identity(&file).and_then(|sandbox| Ok(sandbox == identity(&host)?)).map_err(SandboxError::Unreadable)?;
-        if is_host && !allow_host {
-            return Err(SandboxError::HostNetns);
-        }
         Ok(Self { netns: SandboxNetns { path: path.to_owned(), file, host }, host_socket })
     }
 

@@ -7,16 +7,8 @@ use std::net::IpAddr;
 use cni::{AddResult, Error, Ip};
 use ipnet::IpNet;
 
+pub use crate::routing::route::Dad;
 use crate::{Address, Family, Netns, Resource, Route, Sysctl};
-
-/// Whether the kernel runs IPv6 duplicate address detection (DAD) for new addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dad {
-    /// An address is usable only after the kernel has checked that no neighbour has it.
-    Enabled,
-    /// An address is usable at once (`IFA_F_NODAD`).
-    Disabled,
-}
 
 /// Whether the kernel announces a link's addresses to its neighbours.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,7 +104,7 @@ fn resources(link: &str, lease: &AddResult, dad: Dad, announce: Announce) -> Vec
     }
 
     resources.extend(lease.ips.iter().map(|ip| {
-        let address = Address::new(ip.address, dad == Dad::Disabled);
+        let address = Address::new(ip.address, dad);
         Resource::Address { netns, link: link.to_owned(), address }
     }));
     resources.push(Resource::Up { netns, link: link.to_owned() });

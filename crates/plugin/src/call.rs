@@ -71,7 +71,7 @@ pub(crate) fn owner(request: &Request) -> Owner {
 /// Code 8 if there is no such network namespace, or if `isolation` does not allow it.
 pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) -> Result<Option<Sandbox>, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
-    match (isolation, Sandbox::open(path, request.netns_override)) {
+    match (isolation, open_netns(request, path)) {
         (Isolation::Private, Ok(sandbox)) => Ok(Some(sandbox)),
         (Isolation::Private, Err(SandboxError::HostNetns)) => Err(same_netns_error()),
         (Isolation::Host, Err(SandboxError::HostNetns)) => Ok(None),
@@ -85,12 +85,17 @@ pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) 
     }
 }
 
+/// Opens the network namespace at `path`. It may be the host's namespace only with `CNI_NETNS_OVERRIDE`.
+fn open_netns(request: &Request, path: &str) -> Result<Sandbox, SandboxError> {
+    if request.netns_override { Sandbox::open_allowing_host(path) } else { Sandbox::open(path) }
+}
+
 /// Opens the sandbox for DEL. If it does not exist any more, its links were deleted with it, and that is not an error.
 ///
 /// If `CNI_NETNS` is the host's network namespace, DEL must not delete links there. Then this returns no sandbox, and
 /// an error.
 pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Option<Sandbox>, Result<(), Error>) {
-    match request.netns.as_deref().map(|path| Sandbox::open(path, request.netns_override)) {
+    match request.netns.as_deref().map(|path| open_netns(request, path)) {
         Some(Ok(sandbox)) => (Some(sandbox), Ok(())),
         Some(Err(SandboxError::HostNetns)) if isolation == Isolation::Private => (None, Err(same_netns_error())),
         Some(Err(

@@ -167,8 +167,8 @@ pub(crate) fn configure(
     let existing = kernel.addresses(Netns::Host, link.index)?;
     // The kernel deletes the routes of a link together with its last address, so add addresses before deleting any.
     let missing = gateways.iter().filter(|gateway| !existing.contains(gateway));
-    changes.extend(missing.map(|net| Change::AddAddress(name(), Address::new(*net, true))));
+    changes.extend(missing.map(|net| Change::AddAddress(name(), Address::without_dad(*net))));
     let stale = existing.iter().filter(|net| net.prefix_len() == net.max_prefix_len() && !gateways.contains(net));
-    changes.extend(stale.map(|net| Change::DeleteAddress(name(), Address::new(*net, true))));
+    changes.extend(stale.map(|net| Change::DeleteAddress(name(), Address::without_dad(*net))));
     apply(kernel, &changes)
 }

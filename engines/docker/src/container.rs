@@ -115,7 +115,8 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
     let endpoints = container.network_settings.networks.values().filter(|one| one.id == attachment.container_id);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
         let net = IpNet::new_assert(*address, if address.is_ipv4() { 16 } else { 64 });
-        Change::AddAddress(LinkName::Name(attachment.ifname.clone()), Address::new(net, address.is_ipv6()))
+        let address = if address.is_ipv6() { Address::without_dad(net) } else { Address::with_dad(net) };
+        Change::AddAddress(LinkName::Name(attachment.ifname.clone()), address)
     });
     let changes: Vec<Change> = changes.collect();
     if changes.is_empty() {

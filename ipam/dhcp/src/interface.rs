@@ -28,7 +28,7 @@ impl Interface {
     /// it may have been renamed. Otherwise finds it by `ifname`.
     pub(crate) fn open(netns: &File, ifname: &str, known: Option<LinkIdentity>) -> Result<Self, Error> {
         let path = format!("/proc/thread-self/fd/{}", netns.as_raw_fd());
-        let sandbox = Sandbox::open(&path, false).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
+        let sandbox = Sandbox::open(&path).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
         let mut linux = Linux::open(Some(sandbox))?;
 
         let name = match known {
@@ -73,7 +73,7 @@ impl Interface {
 
     /// Deletes the address of a binding, if the interface has it.
     pub(crate) fn delete_address(&mut self, binding: &Binding) -> Result<(), Error> {
-        self.apply(Change::DeleteAddress(self.name(), Address::new(binding.net(), false)), &[EADDRNOTAVAIL])
+        self.apply(Change::DeleteAddress(self.name(), Address::with_dad(binding.net())), &[EADDRNOTAVAIL])
     }
 
     /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
@@ -84,7 +84,7 @@ impl Interface {
             // Delete the old address first: deleting a subnet's primary address also deletes its secondary addresses.
             self.delete_address(from)?;
         }
-        self.apply(Change::AddAddress(self.name(), Address::new(to.net(), false)), &[EEXIST])?;
+        self.apply(Change::AddAddress(self.name(), Address::with_dad(to.net())), &[EEXIST])?;
 
         let link = self.link.index;
         let mut other_defaults = self.linux.default_routes(Netns::Sandbox)?;

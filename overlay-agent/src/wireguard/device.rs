@@ -85,10 +85,10 @@ impl Device {
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
         // Delete the WireGuard addresses that belong to an earlier id of this host.
         let old = addresses.iter().filter(|net| **net != self.address && is_tunnel_address(net.addr()));
-        changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::new(*net, true))));
+        changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::without_dad(*net))));
         if !addresses.contains(&self.address) {
             self.enable_ipv6()?;
-            changes.push(Change::AddAddress(name, Address::new(self.address, true)));
+            changes.push(Change::AddAddress(name, Address::without_dad(self.address)));
         }
 
         let answers = self.linux.apply(Netns::Host, &changes).into_iter();

@@ -270,7 +270,7 @@ impl Bridge {
         let device = self.gateway_device();
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
         for gateway in lease.ips.iter().filter_map(lease::gateway_address) {
-            let address = Address::new(gateway, self.dad == Dad::Disabled);
+            let address = Address::new(gateway, self.dad);
             let link = device.clone();
             let force = self.force_address;
             resources.push(SharedResource::Address { link, address, force });

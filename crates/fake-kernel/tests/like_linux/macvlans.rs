@@ -48,7 +48,7 @@ fn name(of: &'static [&'static str]) -> impl Strategy<Value = LinkName> {
 }
 
 fn change(of: &'static [&'static str]) -> impl Strategy<Value = Change> {
-    let address = |net: &str| Address::new(net.parse().unwrap(), true);
+    let address = |net: &str| Address::without_dad(net.parse().unwrap());
     prop_oneof![
         6 => (name(of), prop::bool::weighted(0.7)).prop_map(|(link, up)| Change::Up(link, up)),
         2 => (name(of), select(&[1500u32, 1400, 1300][..])).prop_map(|(link, mtu)| Change::Mtu(link, mtu)),
@@ -113,7 +113,7 @@ pub(crate) fn use_other_netns(kernel: &mut dyn Kernel) -> Vec<String> {
     let changes = [
         Change::Up(by_name("v1"), true),
         Change::Up(by_name("v0"), true),
-        Change::AddAddress(by_name("v0"), Address::new("10.0.0.1/24".parse().unwrap(), true)),
+        Change::AddAddress(by_name("v0"), Address::without_dad("10.0.0.1/24".parse().unwrap())),
         Change::AddRoute(route("0.0.0.0/0", Some("10.0.0.7"), 5)),
         Change::AddRoute(tagged.clone()),
         Change::DeleteRoute(Route { priority: 1 << 30 | 1, ..tagged.clone() }),

@@ -48,7 +48,7 @@ impl Namespaces {
     /// The real kernel for one request.
     pub(crate) fn linux(&self) -> Linux {
         let path = format!("/proc/self/fd/{}", self.sandbox.as_raw_fd());
-        let sandbox = Sandbox::open(&path, false).unwrap_or_else(|error| panic!("{error}"));
+        let sandbox = Sandbox::open(&path).unwrap_or_else(|error| panic!("{error}"));
         Linux::open(Some(sandbox)).unwrap_or_else(|error| panic!("{error}"))
     }
 }

@@ -146,7 +146,8 @@ fn veth() -> impl Strategy<Value = LinkSpec> {
 }
 
 fn address() -> impl Strategy<Value = Address> {
-    (select(ADDRESSES), any::<bool>()).prop_map(|(net, nodad)| Address::new(net.parse().unwrap(), nodad))
+    (select(ADDRESSES), any::<bool>())
+        .prop_map(|(net, nodad)| Address { nodad, ..Address::with_dad(net.parse().unwrap()) })
 }
 
 fn route() -> impl Strategy<Value = Route> {
@@ -237,7 +238,7 @@ pub(crate) fn attachment() -> Vec<Request> {
     let by_name = |name: &str| LinkName::Name(name.into());
     let host = |change| Request::Apply(Netns::Host, change);
     let inside = |change| Request::Apply(Netns::Sandbox, change);
-    let address = |net: &str, nodad| Address::new(net.parse().unwrap(), nodad);
+    let address = |net: &str, nodad| Address { nodad, ..Address::with_dad(net.parse().unwrap()) };
     let veth = |name: &str, inner: &str, at: usize| LinkSpec {
         mac: Some(MACS[at]),
         master: Some("br0".into()),

@@ -94,7 +94,7 @@ impl Locator {
 
     /// Finds the endpoint of an attachment.
     pub fn locate(&self, attachment: &Attachment) -> Endpoint {
-        let saved = Sandbox::open(&attachment.netns, false);
+        let saved = Sandbox::open(&attachment.netns);
         let netns_state = match &saved {
             Err(SandboxError::Missing | SandboxError::NotANetns) if is_starting(attachment) => NetnsState::Unknown,
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,

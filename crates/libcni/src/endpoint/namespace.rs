@@ -19,7 +19,7 @@ pub(super) struct Namespace {
 
 impl Namespace {
     pub(super) fn read(path: &str) -> Option<Self> {
-        Self::of(path, &mut Linux::open(Some(Sandbox::open(path, false).ok()?)).ok()?).ok()
+        Self::of(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
     }
 
     /// The sandbox of `kernel`.

@@ -81,7 +81,7 @@ fn resolve_conflicts(
                 "it has {other}: remove that with \"ip address del {other} dev {name}\", use another bridge, or set forceAddress"
             )));
         }
-        let delete = Change::DeleteAddress(LinkName::Index(index), Address::new(other, false));
+        let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(other));
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
     }
     if on_conflict == OnConflict::Replace {

@@ -14,7 +14,7 @@ use crate::{add_card, change, change_in, name};
 /// Docker's default network: the host is the gateway, and masquerades.
 fn default_bridge() -> Described {
     let mut driver = Described::bridge();
-    let gateway = Address::new("10.1.0.1/24".parse().unwrap(), true);
+    let gateway = Address::without_dad("10.1.0.1/24".parse().unwrap());
     driver.join.network = vec![
         SharedResource::IpForwarding { family: Family::V4 },
         SharedResource::Address { link: "cni0".into(), address: gateway, force: false },
@@ -238,7 +238,7 @@ fn a_loopback_network_refuses_other_addresses_on_lo() {
     let mut driver = Described::default();
     driver.endpoint.resources = vec![Resource::OnlyLoopbackAddresses];
     let mut memory = FakeKernel::new();
-    let address = Address::new("10.9.9.9/32".parse().unwrap(), true);
+    let address = Address::without_dad("10.9.9.9/32".parse().unwrap());
     change_in(&mut memory, Netns::Sandbox, Change::AddAddress(name("lo"), address));
     let error = driver.add(&mut memory).unwrap_err();
     assert_eq!(error.msg, "loopback interface found with non-loopback address \"10.9.9.9\"");

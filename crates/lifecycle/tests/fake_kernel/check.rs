@@ -56,7 +56,7 @@ fn only_the_endpoints_interface_in_the_result_is_compared() {
 fn addresses_of_the_interface_in_the_result_must_exist() {
     let driver = Described::bridge();
     let (mut memory, mut result) = attached(&driver);
-    let address = Address::new("10.1.0.2/24".parse().unwrap(), true);
+    let address = Address::without_dad("10.1.0.2/24".parse().unwrap());
     change_in(&mut memory, Netns::Sandbox, Change::AddAddress(name("eth0"), address));
     let on = |interface, address: &str| Ip { interface, address: address.parse().unwrap(), gateway: None };
     result.interfaces.extend([interface("eth0", ""), interface("eth1", SANDBOX)]);
@@ -274,7 +274,7 @@ fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
 fn bridges_may_have_the_same_link_local_gateway_address() {
     let mut driver = Described::bridge();
     for name in ["cni0", "cni1"] {
-        let address = Address::new("fe80::1/64".parse().unwrap(), true);
+        let address = Address::without_dad("fe80::1/64".parse().unwrap());
         driver.network.resources.push(SharedResource::Link(bridge(name)));
         driver.join.network.push(SharedResource::Address { link: name.into(), address, force: false });
     }
@@ -284,14 +284,14 @@ fn bridges_may_have_the_same_link_local_gateway_address() {
 #[test]
 fn the_route_to_the_subnet_of_the_gateway_address_must_exist() {
     let mut driver = Described::bridge();
-    let gateway = Address::new("10.1.0.1/24".parse().unwrap(), true);
+    let gateway = Address::without_dad("10.1.0.1/24".parse().unwrap());
     driver.join.network = vec![SharedResource::Address { link: "cni0".into(), address: gateway, force: false }];
     let (mut memory, result) = attached(&driver);
     for address in [
         Change::DeleteAddress(name("cni0"), gateway),
         Change::AddAddress(name("cni0"), Address { noprefixroute: true, ..gateway }),
         // There is a route to another subnet, and one to this subnet by another host.
-        Change::AddAddress(name("cni0"), Address::new("10.7.0.1/24".parse().unwrap(), true)),
+        Change::AddAddress(name("cni0"), Address::without_dad("10.7.0.1/24".parse().unwrap())),
     ] {
         change(&mut memory, address);
     }

@@ -55,7 +55,7 @@ impl Driver for Described {
         assert!(lease.interfaces.is_empty(), "an IPAM plugin knows no interfaces: {lease:?}");
         let mut join = self.join.clone();
         for ip in lease.ips.iter().filter(|_| !self.addresses.is_empty()) {
-            let (netns, link, address) = (Netns::Sandbox, owner.ifname.clone(), Address::new(ip.address, true));
+            let (netns, link, address) = (Netns::Sandbox, owner.ifname.clone(), Address::without_dad(ip.address));
             join.endpoint.insert(0, Resource::Address { netns, link, address });
             if self.masquerade {
                 let (device, backend) = ("cni0".into(), Backend::Iptables);

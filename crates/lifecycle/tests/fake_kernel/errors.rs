@@ -76,7 +76,7 @@ fn add_explains_that_ipv6_is_disabled_on_the_host() {
     let mut memory = FakeKernel::new();
     memory.set_sysctl(Netns::Host, "net/ipv6/conf/all/disable_ipv6", "1").unwrap();
     let mut driver = Described::bridge();
-    let address = Address::new("fd00::1/64".parse().unwrap(), true);
+    let address = Address::without_dad("fd00::1/64".parse().unwrap());
     driver.join.network = vec![SharedResource::Address { link: "cni0".into(), address, force: false }];
     let error = driver.add(&mut memory.clone()).unwrap_err();
     assert_says(&error, "create address fd00::1/64 on cni0 on the host", "net.ipv6.conf.all.disable_ipv6 to 0");
@@ -362,14 +362,14 @@ fn the_error_of_add_says_what_the_clean_up_could_not_remove() {
 fn add_explains_another_address_of_the_bridge() {
     let with_force = |force| {
         let mut driver = Described::bridge();
-        let address = Address::new("10.1.0.1/24".parse().unwrap(), true);
+        let address = Address::without_dad("10.1.0.1/24".parse().unwrap());
         driver.join.network = vec![SharedResource::Address { link: "cni0".into(), address, force }];
         driver
     };
     let with_address = |address: &str| {
         let mut memory = FakeKernel::new();
         memory.create(&bridge("cni0")).unwrap();
-        change(&mut memory, Change::AddAddress(name("cni0"), Address::new(address.parse().unwrap(), true)));
+        change(&mut memory, Change::AddAddress(name("cni0"), Address::without_dad(address.parse().unwrap())));
         memory
     };
     let addresses = |memory: &mut FakeKernel| -> Vec<String> {
@@ -392,7 +392,7 @@ fn add_explains_another_address_of_the_bridge() {
 
     // The kernel deletes all addresses of a subnet with its primary address.
     let mut memory = with_address("10.1.0.254/24");
-    change(&mut memory, Change::AddAddress(name("cni0"), Address::new("10.1.0.253/24".parse().unwrap(), true)));
+    change(&mut memory, Change::AddAddress(name("cni0"), Address::without_dad("10.1.0.253/24".parse().unwrap())));
     with_force(true).add(&mut memory).unwrap();
     assert_eq!(addresses(&mut memory), ["10.1.0.1/24"]);
 
@@ -405,7 +405,7 @@ fn add_explains_another_address_of_the_bridge() {
         ("fd00:0:0:7::9/64", "fd00::1/48", true),
     ] {
         let mut driver = with_force(false);
-        let address = Address::new(wanted.parse().unwrap(), true);
+        let address = Address::without_dad(wanted.parse().unwrap());
         driver.join.network = vec![SharedResource::Address { link: "cni0".into(), address, force: false }];
         let mut memory = with_address(there);
         assert_eq!(driver.add(&mut memory).is_err(), is_conflict, "{there}, {wanted}");

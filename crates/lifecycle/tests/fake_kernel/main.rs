@@ -36,7 +36,7 @@ fn add_card(memory: &mut FakeKernel, name: &str, number: u8) -> u32 {
 }
 
 fn add_address(memory: &mut FakeKernel, link: u32, address: &str) {
-    change(memory, Change::AddAddress(LinkName::Index(link), Address::new(address.parse().unwrap(), true)));
+    change(memory, Change::AddAddress(LinkName::Index(link), Address::without_dad(address.parse().unwrap())));
 }
 
 fn add_default_route(memory: &mut FakeKernel, link: u32, gateway: &str) {

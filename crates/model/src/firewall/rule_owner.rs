@@ -67,10 +67,10 @@ impl RuleOwner {
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns a container that has a chain in the table `nat` of iptables.
+    /// Returns a container that has a chain in the table `nat` of iptables. The owner is not traceable.
     #[must_use]
-    pub const fn of_container(owner: Owner, address: IpAddr, is_traceable: bool) -> Self {
-        Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable }
+    pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
+        Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }
     }
 }
 

@@ -20,18 +20,32 @@ pub struct Address {
     pub noprefixroute: bool,
 }
 
+/// Whether the kernel runs IPv6 duplicate address detection (DAD) for new addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dad {
+    /// An address is usable only after the kernel has checked that no neighbour has it.
+    Enabled,
+    /// An address is usable at once (`IFA_F_NODAD`).
+    Disabled,
+}
+
 impl Address {
-    /// Returns an address for which the kernel creates a route to the subnet. `nodad` skips duplicate address detection
-    /// of IPv6.
+    /// Returns an address for which the kernel creates a route to the subnet.
     #[must_use]
-    pub const fn new(net: IpNet, nodad: bool) -> Self {
-        Self { net, nodad, noprefixroute: false }
+    pub const fn new(net: IpNet, dad: Dad) -> Self {
+        Self { net, nodad: matches!(dad, Dad::Disabled), noprefixroute: false }
+    }
+
+    /// Returns an address with the kernel's default flags. IPv6 then runs duplicate address detection.
+    #[must_use]
+    pub const fn with_dad(net: IpNet) -> Self {
+        Self::new(net, Dad::Enabled)
     }
 
     /// Returns an address that is usable at once, because it skips IPv6 duplicate address detection.
     #[must_use]
     pub const fn without_dad(net: IpNet) -> Self {
-        Self { net, nodad: true, noprefixroute: false }
+        Self::new(net, Dad::Disabled)
     }
 }
 

@@ -423,7 +423,10 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
         // The reference plugin does not create the rule for loopback addresses.
         let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
-        owners.extend(target.map(|one| RuleOwner::of_container(owner, one.target.0, is_marked)));
+        owners.extend(target.map(|redirection| RuleOwner {
+            is_traceable: is_marked,
+            ..RuleOwner::of_container(owner, redirection.target.0)
+        }));
     }
     Ok(owners)
 }

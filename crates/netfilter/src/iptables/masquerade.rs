@@ -117,7 +117,7 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let rule_owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?)?;
         let address = rule.source.as_ref()?.value.addr();
-        (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address, false))
+        (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address))
     };
     Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| rule_owner(&jump.rule)).collect())
 }

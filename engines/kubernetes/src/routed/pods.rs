@@ -76,7 +76,7 @@ fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) ->
 
     // Without the lock, a concurrent repair could restore the old MTU from the saved configuration.
     let _lock = libcni::sandbox::lock(netns)?;
-    let sandbox = Sandbox::open(netns, false).ok().with_context(|| format!("open {netns}"))?;
+    let sandbox = Sandbox::open(netns).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;
     for (netns, name) in [(Netns::Sandbox, attachment.ifname.clone()), (Netns::Host, attachment.owner().host_link())] {
         kernel.apply(netns, &[Change::Mtu(LinkName::Name(name), mtu)]).into_iter().collect::<Result<(), _>>()?;

@@ -191,7 +191,7 @@ fn remove_addresses(host: &mut TestHost, netns: Netns, link: &str, prefix: &str)
     let addresses = host.kernel.addresses(netns, found.index).unwrap();
     let mut removed = false;
     for net in addresses.into_iter().filter(|net| net.to_string().starts_with(prefix)) {
-        removed |= host.change(netns, Change::DeleteAddress(link_named(link), Address::new(net, false)));
+        removed |= host.change(netns, Change::DeleteAddress(link_named(link), Address::with_dad(net)));
     }
     removed
 }

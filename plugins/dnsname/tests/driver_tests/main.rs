@@ -30,7 +30,7 @@ impl TestSetup for DnsSetup {
     fn prepare_host(kernel: &mut FakeKernel) {
         let bridge = LinkSpec { up: true, ..LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false }) };
         kernel.create(&bridge).unwrap();
-        let address = |net: &str| Change::AddAddress(link_named("cni0"), Address::new(net.parse().unwrap(), true));
+        let address = |net: &str| Change::AddAddress(link_named("cni0"), Address::without_dad(net.parse().unwrap()));
         let answers = kernel.apply(Netns::Host, &[address("10.1.0.1/24"), address("fd00:1::1/64")]);
         answers.into_iter().for_each(Result::unwrap);
     }

@@ -18,7 +18,7 @@ fn descriptions_match_the_golden_files() {
 fn host() -> FakeKernel {
     let mut kernel = FakeKernel::without_sandbox();
     let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-    let address = Address::new("10.1.2.10/24".parse().unwrap(), true);
+    let address = Address::without_dad("10.1.2.10/24".parse().unwrap());
     let route = Route { link, ..Route::new("0.0.0.0/0".parse().unwrap(), Some("10.1.2.1".parse().unwrap())) };
     let up0 = || LinkName::Index(link);
     let changes = [Change::AddAddress(up0(), address), Change::Up(up0(), true), Change::AddRoute(route)];

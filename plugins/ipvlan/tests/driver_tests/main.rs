@@ -31,7 +31,7 @@ impl TestSetup for IpvlanSetup {
     /// An uplink with the default route.
     fn prepare_host(kernel: &mut FakeKernel) {
         let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-        let address = Address::new("10.1.0.254/24".parse().unwrap(), true);
+        let address = Address::without_dad("10.1.0.254/24".parse().unwrap());
         let route = Route { link, ..Route::new("0.0.0.0/0".parse().unwrap(), Some("10.1.0.1".parse().unwrap())) };
         let up0 = || LinkName::Index(link);
         let changes = [Change::AddAddress(up0(), address), Change::Up(up0(), true), Change::AddRoute(route)];

@@ -115,7 +115,7 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
 ];
 
 fn remove_address(host: &mut TestHost, netns: Netns, link: LinkName, net: &str) -> bool {
-    host.change(netns, Change::DeleteAddress(link, Address::new(net.parse().unwrap(), false)))
+    host.change(netns, Change::DeleteAddress(link, Address::with_dad(net.parse().unwrap())))
 }
 
 /// Removes the first address of the endpoint that begins with `prefix`.

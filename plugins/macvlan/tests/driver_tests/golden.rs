@@ -21,7 +21,7 @@ fn host() -> FakeKernel {
     let (up0, net) = (LinkName::Index(link), "10.1.2.10/24".parse().unwrap());
     let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.2.1".parse().unwrap()));
     let route = Route { link, ..Route::new(dst, gateway) };
-    let address = Change::AddAddress(up0.clone(), Address::new(net, true));
+    let address = Change::AddAddress(up0.clone(), Address::without_dad(net));
     let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
     kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
     kernel

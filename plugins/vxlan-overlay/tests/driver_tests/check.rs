@@ -220,7 +220,7 @@ fn del_works_after_the_underlay_has_lost_its_address() {
         let mut host = before.clone();
         let Some(result) = failures.expect_ok(&case, host.add(CONTAINER, Fault::Never).result) else { continue };
         for net in ["192.0.2.1/24", "2001:db8::1/64"] {
-            let address = Address::new(net.parse().unwrap(), true);
+            let address = Address::without_dad(net.parse().unwrap());
             assert!(host.change(Netns::Host, Change::DeleteAddress(link_named("up0"), address)));
         }
         let input = DelInput { netns: true, prev_result: Some(&result) };

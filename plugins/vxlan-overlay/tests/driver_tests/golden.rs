@@ -130,7 +130,7 @@ fn host() -> FakeKernel {
     let mut kernel = FakeKernel::without_sandbox();
     let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
     let name = |name: &str| LinkName::Name(name.into());
-    let address = |to: &str, net: &str| Change::AddAddress(name(to), Address::new(net.parse().unwrap(), true));
+    let address = |to: &str, net: &str| Change::AddAddress(name(to), Address::without_dad(net.parse().unwrap()));
     let route = Route { link, mtu: 1300, ..Route::new("198.51.100.0/24".parse().unwrap(), "192.0.2.254".parse().ok()) };
     let changes = [
         Change::Up(name("lo"), true),
@@ -144,7 +144,7 @@ fn host() -> FakeKernel {
     for (device, net) in [("cnmwg", "fd63:6e6d::1234:5678:9abc:def0/64"), ("wg0", "10.8.0.1/32")] {
         let kind = LinkKind::Other("wireguard".into());
         let vpn = kernel.create(&LinkSpec { mtu: Some(1420), up: true, ..LinkSpec::new(device, kind) }).unwrap();
-        let address = Change::AddAddress(name(device), Address::new(net.parse().unwrap(), true));
+        let address = Change::AddAddress(name(device), Address::without_dad(net.parse().unwrap()));
         let route = |dst: &str| Change::AddRoute(Route { link: vpn.index, ..Route::new(dst.parse().unwrap(), None) });
         let routes = [route("10.8.0.2/32"), route("10.9.0.0/16"), route("0.0.0.0/1")];
         let routes = routes.into_iter().filter(|_| device == "wg0");

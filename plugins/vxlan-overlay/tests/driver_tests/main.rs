@@ -66,12 +66,12 @@ impl TestSetup for OverlaySetup {
     fn prepare_host(kernel: &mut FakeKernel) {
         kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
         let up0 = link_named("up0");
-        let address = |net: &str| Change::AddAddress(up0.clone(), Address::new(net.parse().unwrap(), true));
+        let address = |net: &str| Change::AddAddress(up0.clone(), Address::without_dad(net.parse().unwrap()));
         let tunnels = LinkSpec { up: true, ..LinkSpec::new("cnmwg", LinkKind::Other("wireguard".into())) };
         kernel.create(&tunnels).unwrap();
         // Without this sysctl, ADD would take cnmwg for an uplink, because this host has no default route.
         kernel.set_sysctl(Netns::Host, "net/ipv6/conf/cnmwg/accept_ra", "0").unwrap();
-        let tunnel = Address::new("fd63:6e6d::7/64".parse().unwrap(), true);
+        let tunnel = Address::without_dad("fd63:6e6d::7/64".parse().unwrap());
         let changes = [
             address("192.0.2.1/24"),
             address("2001:db8::1/64"),
