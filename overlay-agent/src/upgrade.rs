@@ -22,7 +22,7 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// Returns the address that selects the host subnet of a host without a claim ([`model::preferred_part`]).
+/// Returns the address that selects the host subnet of a host without a claim ([`model::preferred_host_subnet`]).
 ///
 /// A host with 0.1.0-beta uses that host subnet in every network. After an upgrade, the host keeps it in the networks
 /// where it has a `vtep`, until its next container triggers a claim.
@@ -42,5 +42,5 @@ pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), Kernel
 
 /// Migrates the DNS names of containers on other hosts, for which 0.1.0-beta has one file for each network.
 pub(crate) fn migrate_dns_names(directory: &dns::Directory) -> io::Result<()> {
-    directory.take_over_remote().map_err(io::Error::other)
+    directory.migrate_remote_names().map_err(io::Error::other)
 }

@@ -101,7 +101,7 @@ impl NetworkFile {
 
 impl Directory {
     /// Converts 0.1.0-beta's lists of remote containers from one file per network to one file per host.
-    pub fn take_over_remote(&self) -> Result<(), KernelError> {
+    pub fn migrate_remote_names(&self) -> Result<(), KernelError> {
         let directory = self.path().join("remote");
         for network in list(&directory)? {
             let text = read(&directory.join(&network))?.unwrap_or_default();
@@ -139,12 +139,12 @@ mod tests {
     #[test]
     fn files_of_0_1_0_beta_are_taken_over() {
         in_new_directory(|directory| {
-            directory.take_over_remote().unwrap();
+            directory.migrate_remote_names().unwrap();
             let old = directory.path().join("remote");
             fs::create_dir_all(&old).unwrap();
             let text = "@192.0.2.2/one 10.1.2.2  a,b\n@fd00:2::3/two  fd00::2 c\n";
             fs::write(old.join("web"), text).unwrap();
-            directory.take_over_remote().unwrap();
+            directory.migrate_remote_names().unwrap();
             assert_eq!((directory.remote_lines("web").as_str(), old.exists()), (text, false));
         });
     }

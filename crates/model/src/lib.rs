@@ -25,7 +25,7 @@ mod tuning;
 mod upgrade;
 
 pub use addressing::family::Family;
-pub use addressing::host_subnet::{default_host_prefix, other_parts, preferred_part};
+pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, preferred_host_subnet};
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
 pub use addressing::mac::Mac;
 pub use comparison::compare_link;
@@ -34,7 +34,7 @@ pub use description::driver::{
     Context, Driver, Endpoint, EndpointLinks, ExistingLinks, Isolation, Join, LinkLifetime, Need, Network,
 };
 pub use description::host::Host;
-pub use description::host_device::{host_device, is_attached_by_us};
+pub use description::host_device::{host_device, is_attached_by_cnm};
 pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl};
 pub use dns::{DnsEntry, DnsServer, is_domain_name};
 pub use firewall::backend::Backend;

@@ -2,7 +2,7 @@
 
 use cni::{AddResult, Error};
 use ipnet::IpNet;
-use model::{Host, Ingress, Owner, host_device, is_attached_by_us};
+use model::{Host, Ingress, Owner, host_device, is_attached_by_cnm};
 
 /// How the previous plugins have attached the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl AttachedContainer {
         // `ptp` gives each container a device of its own, so its rules must not stay until the last container is
         // removed.
         let is_own_device = device.as_ref() == Some(&owner.host_link());
-        let shared = device.is_some() && !is_own_device && is_attached_by_us(result, owner);
+        let shared = device.is_some() && !is_own_device && is_attached_by_cnm(result, owner);
         Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shared })
     }
 }

@@ -1,7 +1,7 @@
 //! Divides the subnets of an overlay between its hosts, so that all hosts can have the same configuration.
 //!
 //! `overlay-agent` knows which host subnets a host has. Without it, the last bits of the host's tunnel address select
-//! one ([`model::preferred_part`]).
+//! one ([`model::preferred_host_subnet`]).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,7 +9,7 @@ use cni::json::{Json, Node};
 use cni::{Error, Request};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
-use model::{Mac, default_host_prefix, preferred_part};
+use model::{Mac, default_host_prefix, preferred_host_subnet};
 
 /// The keys of `ipam` that describe a range.
 const RANGE_KEYS: [&str; 5] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix"];
@@ -154,8 +154,8 @@ impl Division<'_> {
     /// # Errors
     /// If another host would get the same host subnet.
     fn select_host_subnet(&self, subnet: IpNet, prefix: u8) -> Result<IpNet, Error> {
-        let host_subnet = preferred_part(subnet, prefix, self.local);
-        match self.peers.iter().find(|peer| preferred_part(subnet, prefix, **peer) == host_subnet) {
+        let host_subnet = preferred_host_subnet(subnet, prefix, self.local);
+        match self.peers.iter().find(|peer| preferred_host_subnet(subnet, prefix, **peer) == host_subnet) {
             Some(peer) => Err(Error::config(format!(
                 "peers: {peer} and this host, {}, have the same part of {subnet}",
                 self.local

@@ -2,7 +2,7 @@
 
 use cni::json::Node;
 use ipnet::IpNet;
-use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_part};
+use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_host_subnet};
 
 /// Returns whether a response comes from an older agent, such as 0.1.0-beta, that writes the allowed VXLAN senders to
 /// the nftables sets of a previous layout.
@@ -18,7 +18,7 @@ pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divid
     let addresses = device.and_then(|device| context.host.addresses(device.master).ok()).unwrap_or_default();
 
     divided.iter().all(|(subnet, prefix)| {
-        let host_subnet = preferred_part(*subnet, *prefix, vxlan.local);
+        let host_subnet = preferred_host_subnet(*subnet, *prefix, vxlan.local);
         addresses.iter().any(|address| host_subnet.contains(&address.addr()))
     })
 }

@@ -20,13 +20,13 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
 ///
 /// `prefix` is the prefix length of the host subnets.
 #[must_use]
-pub fn preferred_part(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
+pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
     part(subnet, prefix, bits(host))
 }
 
 /// Returns all host subnets of `subnet` except `first`, starting after `first` and wrapping around. They have the same
 /// prefix length as `first`.
-pub fn other_parts(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
+pub fn other_host_subnets(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
     let prefix = first.prefix_len();
     let number = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
     let count = 1_u128.checked_shl(u32::from(prefix.saturating_sub(subnet.prefix_len()))).unwrap_or(u128::MAX);
@@ -66,7 +66,7 @@ mod tests {
             ("fd00:94::/64", 80, "192.0.2.7", "fd00:94:0:0:207::/80"),
             ("fd00:94::/64", 80, "2001:db8::1:2", "fd00:94:0:0:2::/80"),
         ] {
-            let found = preferred_part(subnet.parse().unwrap(), prefix, host.parse().unwrap());
+            let found = preferred_host_subnet(subnet.parse().unwrap(), prefix, host.parse().unwrap());
             assert_eq!(found, part.parse().unwrap(), "{host}");
         }
     }
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn the_other_host_subnets_wrap_around() {
         let others = |subnet: &str, first: &str| -> Vec<String> {
-            let others = other_parts(subnet.parse().unwrap(), first.parse().unwrap());
+            let others = other_host_subnets(subnet.parse().unwrap(), first.parse().unwrap());
             others.take(4).map(|part| part.to_string()).collect()
         };
         assert_eq!(others("10.94.0.0/22", "10.94.2.0/24"), ["10.94.3.0/24", "10.94.0.0/24", "10.94.1.0/24"]);

@@ -7,7 +7,7 @@ use crate::{Host, KernelError, LinkName, Owner};
 /// Returns whether a cnm driver has attached the container, which shows in the name of the host-side veth in
 /// `prevResult`. Only cnm's drivers delete shared firewall rules with the last endpoint.
 #[must_use]
-pub fn is_attached_by_us(previous: &AddResult, owner: &Owner) -> bool {
+pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();
     previous.interfaces.iter().any(|interface| is_on_host(interface) && interface.name == port)
 }
@@ -22,7 +22,7 @@ pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Resu
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {
         return find_device_by_route(previous, host);
     };
-    if is_attached_by_us(previous, owner) {
+    if is_attached_by_cnm(previous, owner) {
         let gateway = host_interfaces.find(|interface| is_vlan_of(&interface.name, first));
         return Ok(Some(gateway.map_or(first, |interface| &interface.name).clone()));
     }

@@ -61,7 +61,7 @@ impl HostFirewall {
 
     /// Finds another program's chain that drops a network's forwarded packets by default. Skips each
     /// [`UntouchedChain`], and tables that mention the interface or the subnet, since these have rules for the network.
-    pub fn find_refusing_chain(&mut self, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
+    pub fn find_default_drop_chain(&mut self, device: &str, subnet: IpNet) -> Result<Option<String>, KernelError> {
         let in_nftables = self.nft()?.map_or(Ok(None), |nft| find_in_nftables(nft, device, subnet))?;
         if in_nftables.is_some() { Ok(in_nftables) } else { find_in_legacy(device, subnet) }
     }

@@ -34,7 +34,7 @@ pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, 
     for subnet in network.ip_subnets() {
         let iptables = if subnet.addr().is_ipv6() { "table ip6 filter" } else { "table ip filter" };
         if settings.allows_rules_in(&iptables) == Some(false)
-            && let Some(chain) = firewall.find_refusing_chain(&device, subnet)?
+            && let Some(chain) = firewall.find_default_drop_chain(&device, subnet)?
             && chain.contains("FORWARD")
         {
             let msg = format!("{chain} drops the packets of {subnet}, and {iptables} is in forbiddenTables");
@@ -58,7 +58,7 @@ pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, 
         return Ok(warnings);
     }
     for subnet in unprotected_subnets(network) {
-        if let Some(chain) = firewall.find_refusing_chain(&device, subnet)? {
+        if let Some(chain) = firewall.find_default_drop_chain(&device, subnet)? {
             let file = if network.file.as_os_str().is_empty() {
                 "its configuration".into()
             } else {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use agent_protocol::{Check, HostSubnets, OverlayDefinition};
 use ipnet::IpNet;
 use model::interface::first_address;
-use model::{Mac, other_parts, preferred_part};
+use model::{Mac, other_host_subnets, preferred_host_subnet};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -153,8 +153,8 @@ impl Claims {
                 continue;
             }
 
-            let preferred = preferred_part(subnet, prefix, check.local);
-            let mut candidates = [preferred].into_iter().chain(other_parts(subnet, preferred));
+            let preferred = preferred_host_subnet(subnet, prefix, check.local);
+            let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
                 Some(host_subnet) => drop(claim.subnets.insert(host_subnet, None)),
                 None if free > 0 => {}
@@ -187,7 +187,7 @@ impl Claims {
 
                 if ahead > 0 {
                     // Skip one free subnet for each better-ranked loser, so that the losers do not collide again.
-                    let replacement = other_parts(subnet, host_subnet)
+                    let replacement = other_host_subnets(subnet, host_subnet)
                         .filter(|candidate| competition.is_free(claim, subnet, *candidate))
                         .nth(ahead - 1);
                     claim.subnets.remove(&host_subnet);
@@ -304,7 +304,7 @@ impl Competition<'_> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
-                let selected = preferred_part(subnet, host_subnet.prefix_len(), selector);
+                let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of(host, 0));
             };
             let overlapping = claim.subnets.iter().filter(|(claimed, _)| overlap(**claimed, host_subnet));

@@ -160,7 +160,7 @@ fn a_chain_refuses_a_network_if_its_table_never_names_it() {
             use_variant(variant);
             commands.into_iter().for_each(|command| drop(run(command)));
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            firewall.find_refusing_chain("cni0", subnet.parse().unwrap()).unwrap()
+            firewall.find_default_drop_chain("cni0", subnet.parse().unwrap()).unwrap()
         })
     };
     let by = |commands: &[&'static str]| found("nft", commands.to_vec(), "10.1.2.0/24");
