@@ -184,9 +184,14 @@ impl Bridge {
                     .with_details("name an address that the host has in their network, or leave it out"));
             }
             if self.masquerade[Family::of(address) as usize].is_none() {
-                return Err(conf.key_error(key, "packets of this network keep their addresses").with_details(
-                    "leave out the address: it needs ipMasq, and a network that is neither internal nor routed",
-                ));
+                return Err(conf
+                    .key_error(
+                        key,
+                        "packets of this network keep their addresses, because the network is not masqueraded",
+                    )
+                    .with_details(
+                        "leave out the address: it needs ipMasq, and a network that is neither internal nor routed",
+                    ));
             }
         }
 

@@ -68,7 +68,7 @@ reference plugin:
         };
         if command == Command::Add && network.ipam.is_none() && network.previous.ips.is_empty() {
             return Err(Error::config("ipam: an ipvlan interface needs an IP address")
-                .with_details("add an IPAM plugin, or list ipvlan behind a plugin whose result has addresses"));
+                .with_details("add an IPAM plugin, or list ipvlan after a plugin whose result has addresses"));
         }
         Ok(network)
     }

@@ -61,9 +61,12 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
     } else if conf.optional_flag("icc")? == Some(false) {
-        Some(("icc: false", "the hosts reach the containers of others through the network"))
+        Some(("icc: false", "the hosts reach other hosts' containers through the network"))
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
-        Some(("peers, group, fdb or another control plane", "overlay-agent tells the hosts which ports there are"))
+        Some((
+            "peers, group, fdb or another control plane",
+            "overlay-agent is needed to advertise the published ports to all hosts",
+        ))
     } else if !bridge.is_gateway() {
         Some(("a network without isGateway", "each host needs an address in the network; set isGateway"))
     } else if !is_divided {

@@ -96,7 +96,7 @@ impl NewNetwork {
         let (what, advice) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
         } else if options.keys.get("icc") == Some(&json!(false)) {
-            ("icc=false", "the hosts reach the containers of others through the network")
+            ("icc=false", "the hosts reach other hosts' containers through the network")
         } else {
             return Ok(());
         };
