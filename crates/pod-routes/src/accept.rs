@@ -4,8 +4,10 @@ use ipnet::IpNet;
 use linux::Linux;
 use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 
-use crate::device::{self, OWNER};
+use crate::device::{self, OWNER, VXLAN, WIREGUARD};
 
+/// The start of the tunnel's alias. The accepted subnets follow.
+const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
 const MAX_ALIAS_BYTES: usize = 255;
 /// Accept rules are never made for subnets larger than these prefix lengths.
@@ -49,7 +51,7 @@ fn common_supernet(first: IpNet, second: IpNet) -> Option<IpNet> {
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
     let owner = Owner::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
-    let mut alias = format!("pods in {}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
+    let mut alias = format!("{ALIAS_PREFIX}{}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
     alias.truncate(MAX_ALIAS_BYTES);
     if tunnel.alias == alias && kernel.firewall().compare(&owner, &intents)?.is_empty() {
         return Ok(0);
@@ -64,6 +66,21 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
     installed.and_then(|()| kernel.firewall().add_to_zones())?;
     Ok(1)
+}
+
+/// Returns the subnet that the accept rules name for `pod_cidr`. `None` if the daemon has not created them since the
+/// boot.
+pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {
+    let kernel = &mut Linux::open(None)?;
+    for name in [VXLAN, WIREGUARD] {
+        if let Some(tunnel) = device::find(kernel, name)?
+            && let Some(list) = tunnel.alias.strip_prefix(ALIAS_PREFIX)
+        {
+            let mut subnets = list.split(' ').filter_map(|subnet| subnet.parse::<IpNet>().ok());
+            return Ok(subnets.find(|subnet| subnet.contains(&pod_cidr)));
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes the accept rules for pods, and removes the pods' subnets from firewalld's zones.

@@ -34,6 +34,7 @@ mod peer;
 mod router;
 pub mod status;
 
+pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings};
 pub use peer::{Path, Peer};

@@ -3,13 +3,14 @@
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::Family;
 use netfilter::{HostFirewall, UntouchedChain};
 use system::process::is_root;
 
-use libcni::configuration::NetworkConfig;
+use crate::properties::has_pod_routes;
 
 /// Fails if another program drops forwarded packets of a network, and has no accept rules for it. Warns if only that
 /// program's rules decide about them.
@@ -52,6 +53,13 @@ pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, 
         }
     }
 
+    if has_pod_routes(network) {
+        for pod_cidr in network.ip_subnets() {
+            check_pod_forwarding(&mut firewall, &device, pod_cidr)?;
+        }
+        return Ok(warnings);
+    }
+
     // Without the plugin and a gateway mode, cnm creates no accept rules, like the reference plugins. An administrator
     // may rely on that.
     if network.has_plugin(PluginKind::Firewall) {
@@ -71,6 +79,22 @@ pub(crate) fn examine_forwarding(network: &NetworkConfig) -> Result<Vec<Error>, 
         }
     }
     Ok(warnings)
+}
+
+/// Fails if a chain drops the packets of routed pods.
+///
+/// The Kubernetes daemon's accept rules do not name this node's `podCIDR`, but a subnet that covers all nodes' pods.
+fn check_pod_forwarding(firewall: &mut HostFirewall, device: &str, pod_cidr: IpNet) -> Result<(), Error> {
+    if firewall.find_default_drop_chain(device, pod_cidr)?.is_none() {
+        return Ok(());
+    }
+    let accepted = pod_routes::accepted_subnet(pod_cidr).map_err(|error| Error::internal(format!("{error:#}")))?;
+    let all_pods = accepted.unwrap_or(pod_cidr);
+    let Some(chain) = firewall.find_default_drop_chain(device, all_pods)? else { return Ok(()) };
+
+    let msg = format!("{chain} drops packets between {pod_cidr} and other networks");
+    let advice = format!("check the log of cnm's pod, or let the chain accept packets from and to {all_pods}");
+    Err(Error::new(Code::LimitedConnectivity, msg).with_details(advice))
 }
 
 fn is_forbidden(settings: &FirewallSettings, chain: &UntouchedChain) -> bool {

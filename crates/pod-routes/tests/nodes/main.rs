@@ -264,3 +264,22 @@ fn cnm_keeps_the_routes_until_the_network_is_removed() {
         assert!(!rest.contains(word), "{word}: {rest}");
     }
 }
+
+#[test]
+fn status_reports_a_policy_of_drop_only_while_the_pods_have_no_accept_rules() {
+    let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
+    let machine = &mut cluster.machines[0];
+    let configuration = pod_routes::configuration(&cluster.nodes["node1"].pod_cidrs, 1450);
+    machine.host.run("mkdir /run/conf");
+    machine.host.write_file("/run/conf/10-cnm.conflist", configuration.to_string());
+    let directory = machine.host.plugins().directory();
+    let command = format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm status");
+
+    machine.host.run("iptables -P FORWARD DROP");
+    let status = machine.host.try_run(&command).text();
+    assert!(status.contains("accept packets from and to 10.244.0.0/22"), "{status}");
+
+    machine.synchronize();
+    let status = machine.host.run(&command);
+    assert!(!status.contains("drops packets"), "{status}");
+}
