@@ -91,7 +91,11 @@ fn address(sandbox: &Sandbox) -> IpAddr {
 
 /// Returns the IPv4 addresses that the resolver returns to a container for a name.
 fn resolve(sandbox: &Sandbox, name: &str) -> BTreeSet<IpAddr> {
-    let response = sandbox.try_run(&format!("busybox nslookup -type=a {name} 127.0.0.11")).text();
+    let outcome = sandbox.try_run(&format!("busybox nslookup -type=a {name} 127.0.0.11"));
+    let response = outcome.text();
+    if !response.contains("Address: ") {
+        eprintln!("{name} has no address for {}: {response}{}", sandbox.label(), outcome.error_text());
+    }
     response.lines().filter_map(|line| line.strip_prefix("Address: ")?.parse().ok()).collect()
 }
 
