@@ -84,6 +84,8 @@ pub struct Request {
     pub path: String,
     /// Whether `CNI_NETNS_OVERRIDE` allows a `CNI_NETNS` that is the plugin's own network namespace.
     pub netns_override: bool,
+    /// Whether `CNI_COMMAND` is [`REPAIR`]. `command` is then [`Command::Check`].
+    pub is_repair: bool,
     /// The configuration as it was read from stdin. The IPAM plugin gets the same bytes.
     pub stdin: Vec<u8>,
     /// The parsed configuration.

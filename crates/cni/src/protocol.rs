@@ -119,7 +119,7 @@ fn handle(
         return Ok(Reply::success(print_versions(plugin.versions())));
     }
 
-    let request = read_request(plugin, environment, stdin)?;
+    let request = Request { is_repair, ..read_request(plugin, environment, stdin)? };
     let outcome = if is_repair { plugin.repair(&request).map(|()| String::new()) } else { run(plugin, &request) };
     Ok(outcome.map_or_else(|error| Reply::failure(&error, Some(request.version)), Reply::success))
 }
@@ -154,7 +154,20 @@ fn read_request(
         command.map_err(|name| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {name}")))?;
     let version = root.string("cniVersion").map_err(|error| error.context("decoding version from network config"))?;
     let version = check_version(command, version.unwrap_or_default(), plugin.versions())?;
-    Ok(Request { command, container_id, netns, ifname, args, path, netns_override, stdin, conf, network, version })
+    Ok(Request {
+        command,
+        container_id,
+        netns,
+        ifname,
+        args,
+        path,
+        netns_override,
+        is_repair: false,
+        stdin,
+        conf,
+        network,
+        version,
+    })
 }
 
 fn parse_conf(bytes: &[u8]) -> Result<Json, Error> {

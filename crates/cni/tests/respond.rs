@@ -319,6 +319,7 @@ fn request(conf: &str) -> Request {
         args: "IP=10.1.2.3;IgnoreUnknown=1".into(),
         path: String::new(),
         netns_override: false,
+        is_repair: false,
         stdin: conf.as_bytes().to_vec(),
         conf: cni::json::Json::parse(conf.as_bytes()).expect("JSON"),
         network: "n".into(),

@@ -33,6 +33,7 @@ pub fn request(command: Command, container: &str, stdin: Vec<u8>) -> Request {
         args: String::new(),
         path: "/opt/cni/bin".into(),
         netns_override: false,
+        is_repair: false,
         conf: Json::parse(&stdin).unwrap(),
         stdin,
         network: NETWORK.into(),

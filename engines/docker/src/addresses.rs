@@ -173,6 +173,7 @@ fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpA
         args: String::new(),
         path: runtime.path.clone(),
         netns_override: false,
+        is_repair: false,
         conf: Json::parse(&stdin)?,
         stdin,
         network: network.name.clone(),

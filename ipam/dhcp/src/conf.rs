@@ -116,6 +116,7 @@ mod tests {
             args: args.into(),
             path: String::new(),
             netns_override: false,
+            is_repair: false,
             stdin: Vec::new(),
             conf: Json::parse(format!(r#"{{"ipam":{ipam}}}"#).as_bytes()).unwrap(),
             network: "lan".into(),

@@ -17,6 +17,7 @@ fn request(members: &str, args: &str) -> Request {
         args: args.into(),
         path: String::new(),
         netns_override: false,
+        is_repair: false,
         stdin: Vec::new(),
         conf,
         network: "net".into(),

@@ -73,7 +73,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     let mut names = with_domain(names, domain);
 
     // COMPAT(0.2.0): that release did not store the additional Nomad names, so CHECK must not require them.
-    if request.command != Command::Check {
+    // REPAIR rewrites the entry, and so needs all names.
+    if request.command != Command::Check || request.is_repair {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
         names.extend(with_domain(of_nomad, domain));
     }

@@ -35,6 +35,7 @@ fn request(command: Command, path: &str) -> Request {
         args: "IP=10.0.0.9".into(),
         path: path.into(),
         netns_override: false,
+        is_repair: false,
         conf: Json::parse(&stdin).unwrap(),
         stdin,
         network: "net".into(),

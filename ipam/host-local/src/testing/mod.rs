@@ -33,6 +33,7 @@ pub(crate) fn request(command: Command, container: &str, conf: &str) -> Request 
         args: String::new(),
         path: String::new(),
         netns_override: false,
+        is_repair: false,
         stdin: Vec::new(),
         conf,
         network,

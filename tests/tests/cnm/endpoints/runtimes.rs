@@ -29,6 +29,21 @@ fn an_allocation_has_the_names_and_the_id_that_nomad_shows() {
     host.cnm("disconnect net web-ae8eb08d");
 }
 
+#[test]
+fn an_allocation_keeps_all_its_names_through_a_repair() {
+    let host = TestHost::new();
+    host.cnm("network create --subnet 10.80.0.0/24 net");
+    let sandbox = host.sandbox("task");
+    host.cnm(&format!("connect net task --id {ID} --args {}", nomad_args()));
+
+    sandbox.run("nft flush ruleset");
+    host.cnm("repair");
+
+    for name in ["shop", "shop-web", "ae8eb08d"] {
+        assert_eq!(sandbox.resolve([127, 0, 0, 11].into(), name), Ok(vec![[10, 80, 0, 2].into()]), "{name}");
+    }
+}
+
 /// Nomad stops an allocation whose CHECK fails.
 #[test]
 fn the_check_of_nomad_fails_only_without_address_or_port() {
