@@ -97,6 +97,13 @@ impl Visit<'_> for Checker<'_> {
         visit::visit_local(self, local);
     }
 
+    fn visit_expr_assign(&mut self, assignment: &syn::ExprAssign) {
+        if matches!((&*assignment.left, &*assignment.right), (Expr::Tuple(_), Expr::Tuple(_))) {
+            self.report(&assignment.eq_token, "write one assignment for each value");
+        }
+        visit::visit_expr_assign(self, assignment);
+    }
+
     fn visit_expr_call(&mut self, call: &ExprCall) {
         if let Expr::Path(function) = &*call.func
             && let Some(name) = function.path.segments.last()

@@ -122,6 +122,7 @@ fn dense_statements_are_found_with_their_line() {
     for (body, advice) in [
         ("let (a, b) = (x(), y());", "write one `let` for each value"),
         ("let [a, b]: [u8; 2] = [1, 2];", "write one `let` for each value"),
+        ("(a, b) = (1, 2);", "write one assignment for each value"),
         ("link.filter(|_| is_root());", "write the condition in `filter` as an `if`"),
         ("all.extend(is_up.then(read).transpose()?);", "write the condition in `extend` as an `if`"),
         ("link::set(name, true);", "replace the bool parameter of `set` by an enum"),
