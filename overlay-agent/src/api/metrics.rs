@@ -49,9 +49,8 @@ async fn respond(mut stream: TcpStream, client: Client) -> io::Result<()> {
 
     let Some(Response::Status(status)) = client.send(Request::Status {}).await else { return Ok(()) };
     let body = encode_metrics(&status).map_err(io::Error::other)?;
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
-    stream.write_all(format!("{head}Connection: close\r\n\r\n{body}").as_bytes()).await
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    stream.write_all(monitoring::http::response(content_type, &body).as_bytes()).await
 }
 
 /// Writes the metrics in the OpenMetrics text format.

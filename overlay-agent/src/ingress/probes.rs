@@ -9,10 +9,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use nix::libc::{BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
+use smoltcp::wire::{TCP_HEADER_LEN, TcpPacket, TcpSeqNumber};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tracing::debug;
 
-use crate::probe::checksum::checksum;
 use crate::problem::{Problem, local_problem};
 
 /// After how many probes without a reply a closed port counts as open again.
@@ -166,7 +166,7 @@ impl SynSocket {
     }
 
     fn send(&self, target: SocketAddr) -> io::Result<usize> {
-        self.raw.send_to(&syn_segment(self.source, target), (target.ip(), 0))
+        self.raw.send_to(&syn_segment(self.source, target, rand::random()), (target.ip(), 0))
     }
 
     /// Returns the sender and the TCP flags of each reply that has arrived.
@@ -198,23 +198,28 @@ fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
     ]
 }
 
-/// Returns a TCP header with the flag SYN and no options.
-fn syn_segment(source: SocketAddr, target: SocketAddr) -> [u8; 20] {
-    const TCP: u8 = 6;
-    let mut segment = [0; 20];
-    segment[..2].copy_from_slice(&source.port().to_be_bytes());
-    segment[2..4].copy_from_slice(&target.port().to_be_bytes());
-    segment[4..8].copy_from_slice(&rand::random::<[u8; 4]>());
-    // The header length in 32-bit words, the flags, and the window.
-    segment[12..16].copy_from_slice(&[5 << 4, SYN, 0xff, 0xff]);
+/// Returns a TCP header with the flag SYN and no options. Both addresses must have the same IP family.
+fn syn_segment(source: SocketAddr, target: SocketAddr, sequence_number: i32) -> [u8; TCP_HEADER_LEN] {
+    let mut segment = TcpPacket::new_unchecked([0; TCP_HEADER_LEN]);
+    segment.set_src_port(source.port());
+    segment.set_dst_port(target.port());
+    segment.set_seq_number(TcpSeqNumber(sequence_number));
+    segment.set_header_len(TCP_HEADER_LEN as u8);
+    segment.set_syn(true);
+    segment.set_window_len(u16::MAX);
+    segment.fill_checksum(&source.ip().into(), &target.ip().into());
+    segment.into_inner()
+}
 
-    // One checksum formula serves both families: their pseudo headers differ only in zeros and in the order of their
-    // words.
-    let octets = |address: SocketAddr| match address.ip() {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
-    let sum = checksum(&[&octets(source)[..], &octets(target), &[0, TCP, 0, 20], &segment].concat());
-    segment[16..18].copy_from_slice(&sum);
-    segment
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_is_a_syn_with_a_checksum_in_both_families() {
+        for (source, target) in [("0.0.0.1:3", "0.0.0.2:4"), ("[::1]:3", "[::2]:4")] {
+            let segment = syn_segment(source.parse().unwrap(), target.parse().unwrap(), 5);
+            assert_eq!(segment, [0, 3, 0, 4, 0, 0, 0, 5, 0, 0, 0, 0, 0x50, SYN, 0xff, 0xff, 0xaf, 0xd4, 0, 0]);
+        }
+    }
 }

@@ -4,7 +4,6 @@
 //! also reach hosts with version 0.1.0. A port test needs the other host's agent, but no ICMP; `cnm status` asks for it
 //! (`examine`). Both describe what they find as a `Fault`.
 
-pub(crate) mod checksum;
 pub(crate) mod examine;
 mod fault;
 pub(crate) mod paths;

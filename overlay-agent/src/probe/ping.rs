@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use monitoring::echo;
 use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 
-use super::checksum::checksum;
 use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
 use super::{IPV4_HEADER, IPV6_HEADER};
 
@@ -16,8 +16,6 @@ use super::{IPV4_HEADER, IPV6_HEADER};
 const INTERVAL: Duration = Duration::from_millis(150);
 /// How long a nearby host has to answer. Five echo requests are sent in this time.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
-/// The length of an echo request without data.
-const ECHO_HEADER: usize = 8;
 
 /// Extends a timeout for a distant host by three times its round-trip time, because queues on the way can multiply that
 /// time.
@@ -105,7 +103,7 @@ impl Pinger {
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
         let address = self.address;
         let first = self.number;
-        self.exchange(size, |packet| Some(reply_number(packet, address)?.wrapping_sub(first) as usize)).await
+        self.exchange(size, |packet| Some(echo::reply_number(packet, address)?.wrapping_sub(first) as usize)).await
     }
 
     /// Measures the path MTU by binary search, up to `size` bytes including the IP header. Returns `None` if the host
@@ -117,7 +115,7 @@ impl Pinger {
             }
             self.echo(0).await?;
 
-            let mut largest = self.ip_header() + ECHO_HEADER;
+            let mut largest = self.ip_header() + echo::HEADER_LENGTH;
             let mut too_large = size;
             while too_large - largest > 1 {
                 let middle = largest.midpoint(too_large);
@@ -164,33 +162,14 @@ impl Pinger {
     }
 
     fn next_request(&mut self, size: usize) -> Vec<u8> {
-        /// `ICMP_ECHO` and `ICMPV6_ECHO_REQUEST`.
-        const REQUEST4: u8 = 8;
-        const REQUEST6: u8 = 128;
-        let kind = if self.address.is_ipv4() { REQUEST4 } else { REQUEST6 };
-        let mut request = [[kind, 0, 0, 0], self.number.to_be_bytes()].concat();
+        let mut request = echo::request(self.address, self.number);
         self.number = self.number.wrapping_add(1);
 
-        // For ICMPv6, the kernel replaces the checksum. The zero padding that is added below does not change the
-        // checksum.
-        let sum = checksum(&request);
-        request[2..4].copy_from_slice(&sum);
-        request.resize(size.saturating_sub(self.ip_header()).max(ECHO_HEADER), 0);
+        request.resize(size.saturating_sub(self.ip_header()).max(echo::HEADER_LENGTH), 0);
         request
     }
 
     const fn ip_header(&self) -> usize {
         if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER }
     }
-}
-
-/// Returns the identifier and sequence number of an echo reply, or `None` for other packets.
-fn reply_number(packet: &[u8], host: IpAddr) -> Option<u32> {
-    /// `ICMP_ECHOREPLY` and `ICMPV6_ECHO_REPLY`.
-    const REPLY4: u8 = 0;
-    const REPLY6: u8 = 129;
-    // Raw IPv4 sockets receive the IP header, too. Its length is in its first byte.
-    let (start, reply) = if host.is_ipv4() { (usize::from(packet.first()? & 15) * 4, REPLY4) } else { (0, REPLY6) };
-    let &[kind, _, _, _, number @ ..] = packet.get(start..)?.first_chunk::<ECHO_HEADER>()?;
-    (kind == reply).then_some(u32::from_be_bytes(number))
 }
