@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{LinkSettings, Vni};
+use crate::{Difference, LinkSettings, Vni};
 
 /// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -99,33 +99,10 @@ impl OverlayDefinition {
         }
     }
 
-    /// Returns the first setting in which two definitions differ, as (name, value in `self`, value in `other`).
+    /// Returns the first setting in which `self` ("here") differs from `other` ("there"). A setting that is unknown in
+    /// either definition is skipped.
     #[must_use]
-    pub fn difference(&self, other: &Self) -> Option<(String, String, String)> {
-        for ((setting, here), (_, there)) in self.settings().into_iter().zip(other.settings()) {
-            if let Some(here) = here
-                && let Some(there) = there
-                && here != there
-            {
-                return Some((setting.to_owned(), here, there));
-            }
-        }
-
-        let options = self.options.as_ref()?;
-        let other_options = other.options.as_ref()?;
-        for name in options.keys().chain(other_options.keys()) {
-            let here = options.get(name).map_or("the default", String::as_str);
-            let there = other_options.get(name).map_or("the default", String::as_str);
-            if here != there {
-                return Some((format!("option `{name}`"), here.to_owned(), there.to_owned()));
-            }
-        }
-        None
-    }
-
-    /// Returns the name and value of each setting that must be the same on all hosts. A value is `None` if it is
-    /// unknown.
-    fn settings(&self) -> [(&'static str, Option<String>); 7] {
+    pub fn difference(&self, other: &Self) -> Option<Difference> {
         // The pattern has no `..`, so that a new field cannot be forgotten here. The MTU is not compared, because it
         // may be changed on one host after the other.
         let Self {
@@ -138,20 +115,20 @@ impl OverlayDefinition {
             encrypted,
             ingress,
             internal: _,
-            options: _,
+            options,
             version: _,
             creator: _,
         } = self;
-        let list = |values: Vec<String>| (!values.is_empty()).then(|| values.join(", "));
-        [
-            ("VNI", Some(vni.to_string())),
-            ("port", Some(port.to_string())),
-            ("subnet", list(subnets.iter().map(ToString::to_string).collect())),
-            ("option `hostPrefix`", list(host_prefixes.values().map(ToString::to_string).collect())),
-            ("option `encrypted`", Some(encrypted.to_string())),
-            ("option `ingress`", Some(ingress.to_string())),
-            ("option `internal`", self.is_internal().map(|internal| internal.to_string())),
-        ]
+        Difference::of_values("VNI", vni, &other.vni)
+            .or_else(|| Difference::of_values("port", port, &other.port))
+            .or_else(|| Difference::of_lists("subnet", subnets.iter(), other.subnets.iter()))
+            .or_else(|| {
+                Difference::of_lists("option `hostPrefix`", host_prefixes.values(), other.host_prefixes.values())
+            })
+            .or_else(|| Difference::of_values("option `encrypted`", encrypted, &other.encrypted))
+            .or_else(|| Difference::of_values("option `ingress`", ingress, &other.ingress))
+            .or_else(|| Difference::of_values("option `internal`", &self.is_internal()?, &other.is_internal()?))
+            .or_else(|| Difference::of_maps("option", "the default", options.as_ref()?, other.options.as_ref()?))
     }
 
     /// Whether containers are cut off from other networks. Returns `None` if the defining host does not report this

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod definition;
+mod difference;
 pub mod status;
 pub mod token;
 
@@ -17,6 +18,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};
+pub use crate::difference::Difference;
 use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.

@@ -3,77 +3,62 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::net::IpAddr;
 
-use agent_protocol::Check;
+use agent_protocol::{Check, Difference};
 use ipnet::IpNet;
 
 use super::records::Member;
 use crate::networks::{LinkSettings, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// A link setting that differs between this host and another host.
-pub(super) struct Difference {
-    setting: &'static str,
-    here: String,
-    there: String,
-    /// Whether the hosts still exchange endpoints despite the difference, so that the setting can be changed on one
-    /// host after the other.
-    is_gradual: bool,
+/// Returns the first difference that keeps two hosts from exchanging endpoints.
+fn disconnecting_difference(here: &LinkSettings, there: &LinkSettings) -> Option<Difference> {
+    let difference = Difference::of_values("name", &here.name, &there.name)
+        .or_else(|| Difference::of_values("port", &here.port, &there.port))
+        .or_else(|| Difference::of_values("option `encrypted`", &here.encrypted, &there.encrypted));
+    if difference.is_some() {
+        return difference;
+    }
+    if all_subnets_overlap(here, there) && all_subnets_overlap(there, here) {
+        return None;
+    }
+    Difference::of_lists("subnet", here.subnets.iter(), there.subnets.iter())
 }
 
-impl Difference {
-    /// Finds the first difference. Differences that disconnect the hosts take precedence over gradual differences.
-    pub(super) fn find(here: &LinkSettings, there: &LinkSettings) -> Option<Self> {
-        // A host that has no addresses in the network yet does not know its subnets.
-        let has_other_subnets = !here.subnets.is_empty() && !there.subnets.is_empty() && here.subnets != there.subnets;
-
-        if here.name != there.name {
-            Some(Self::new("name", &here.name, &there.name))
-        } else if here.port != there.port {
-            Some(Self::new("port", here.port, there.port))
-        } else if here.encrypted != there.encrypted {
-            Some(Self::new("option `encrypted`", here.encrypted, there.encrypted))
-        } else if has_other_subnets && !(all_subnets_overlap(here, there) && all_subnets_overlap(there, here)) {
-            Some(Self::new("subnet", list_subnets(here), list_subnets(there)))
-        } else if here.mtu != there.mtu {
-            Some(Self { is_gradual: true, ..Self::new("MTU", here.mtu, there.mtu) })
-        } else if has_other_subnets {
-            Some(Self { is_gradual: true, ..Self::new("subnet", list_subnets(here), list_subnets(there)) })
-        } else {
-            None
-        }
+/// Returns a problem if the link settings of this host and `host` differ in any way.
+pub(super) fn find_other_settings(vni: Vni, here: &LinkSettings, there: &LinkSettings, host: &str) -> Option<Problem> {
+    if let Some(difference) = disconnecting_difference(here, there) {
+        return Some(disconnected(vni, &here.name, host, &difference));
     }
 
-    fn new(setting: &'static str, here: impl Display, there: impl Display) -> Self {
-        Self { setting, here: here.to_string(), there: there.to_string(), is_gradual: false }
-    }
+    // Hosts with different MTUs or overlapping subnets still exchange endpoints, so that these settings can be changed
+    // on one host after the other.
+    let difference = Difference::of_values("MTU", &here.mtu, &there.mtu)
+        .or_else(|| Difference::of_lists("subnet", here.subnets.iter(), there.subnets.iter()))?;
+    let advice = "containers reach each other, but large packets may be lost: on the host with the old value, stop the \
+                  containers of the network, install the new configuration, and start them again";
+    Some(network_problem(vni, &here.name, host, &describe_difference(&difference, host), advice))
+}
 
-    /// Describes the difference between this host and `host` as a problem.
-    pub(super) fn problem(&self, vni: Vni, network: &str, host: &str) -> Problem {
-        let what = format!("the {} is {} on this host and {} on {host}", self.setting, self.here, self.there);
-        let advice = if self.is_gradual {
-            "containers reach each other, but large packets may be lost: on the host with the old value, stop the \
-             containers of the network, install the new configuration, and start them again"
-        } else {
-            "install the same network configuration on all hosts, then recreate the containers of this host"
-        };
-        network_problem(vni, network, host, &what, advice)
-    }
+/// Returns the problem that a difference disconnects this host from `host`.
+fn disconnected(vni: Vni, network: &str, host: &str, difference: &Difference) -> Problem {
+    let advice = "install the same network configuration on all hosts, then recreate the containers of this host";
+    network_problem(vni, network, host, &describe_difference(difference, host), advice)
+}
+
+/// Returns the message for a difference between this host and `host`.
+pub(super) fn describe_difference(Difference { setting, here, there }: &Difference, host: &str) -> String {
+    format!("the {setting} is {here} on this host and {there} on {host}")
 }
 
 fn all_subnets_overlap(first: &LinkSettings, second: &LinkSettings) -> bool {
     first.subnets.iter().all(|subnet| second.subnets.iter().any(|counterpart| overlap(*subnet, *counterpart)))
 }
 
-fn list_subnets(definition: &LinkSettings) -> String {
-    definition.subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
 /// Whether hosts with these definitions exchange endpoints.
 pub(super) fn is_compatible(first: &LinkSettings, second: &LinkSettings) -> bool {
-    Difference::find(first, second).is_none_or(|difference| difference.is_gradual)
+    disconnecting_difference(first, second).is_none()
 }
 
 /// Finds the definition that most hosts have. The result is the same on all hosts, even if two definitions are equally
@@ -94,10 +79,11 @@ pub(super) fn check<'a>(check: &Check, hosts: impl Iterator<Item = &'a Member> +
     let members = hosts.clone().filter_map(|host| Some((host, host.networks.get(vni)?)));
 
     if let Some(expected) = most_frequent(members.clone().map(|(_, network)| &network.definition))
-        && let Some(difference) = Difference::find(definition, expected).filter(|difference| !difference.is_gradual)
+        && let Some(difference) = disconnecting_difference(definition, expected)
     {
         let supporter = members.clone().find(|(_, network)| is_compatible(&network.definition, expected));
-        return Err(difference.problem(*vni, &definition.name, supporter.map_or("", |(host, _)| &host.record.name)));
+        let host = supporter.map_or("", |(host, _)| &host.record.name);
+        return Err(disconnected(*vni, &definition.name, host, &difference));
     }
     if let Some(problem) = hosts.clone().find_map(|host| find_other_vni(*vni, &definition.name, host)) {
         return Err(problem);
@@ -121,7 +107,7 @@ pub(super) fn find_other_vni(vni: Vni, name: &str, host: &Member) -> Option<Prob
         return None;
     }
     let (other_vni, _) = host.networks.iter().find(|(_, network)| network.definition.name == name)?;
-    Some(Difference::new("VNI", vni, other_vni).problem(vni, name, &host.record.name))
+    Some(disconnected(vni, name, &host.record.name, &Difference::of_values("VNI", &vni, other_vni)?))
 }
 
 /// Returns the problem that this host and another host have the same tunnel address.

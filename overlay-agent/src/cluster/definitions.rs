@@ -29,7 +29,7 @@ use agent_protocol::OverlayDefinition;
 
 use super::Cluster;
 use super::catalog::{Catalog, safety};
-use super::compatibility::Difference;
+use super::compatibility::{describe_difference, find_other_settings};
 use super::members::Members;
 use super::records::Member;
 use crate::clock::unix_time;
@@ -178,20 +178,20 @@ fn compare(
 
     // Skip differences that show in the links of both hosts, because `merge` reports them already.
     let is_reported = this.networks.get(&here.vni).zip(host.networks.get(&there.vni)).is_some_and(|(ours, theirs)| {
-        here.vni != there.vni || Difference::find(&ours.definition, &theirs.definition).is_some()
+        here.vni != there.vni || find_other_settings(here.vni, &ours.definition, &theirs.definition, name).is_some()
     });
     if is_reported || !this.has(here) || !host.has(there) {
         return None;
     }
 
-    let (setting, ours, theirs) = here.difference(there)?;
+    let difference = here.difference(there)?;
     let outdated = match here.version.zip(there.version) {
         Some((ours, theirs)) if ours < theirs => "this host, which has the older definition".to_owned(),
         Some((ours, theirs)) if ours > theirs => format!("{name}, which has the older definition"),
         _ => "one of the two".to_owned(),
     };
     problem(
-        format!("the {setting} is {ours} on this host and {theirs} on {name}"),
+        describe_difference(&difference, name),
         format!("on {outdated}, stop its containers, remove the network, and create it with the other host's settings"),
     )
 }

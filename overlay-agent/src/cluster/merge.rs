@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use model::Mac;
 
-use super::compatibility::{Difference, find_other_vni, is_compatible, most_frequent, same_vtep};
+use super::compatibility::{find_other_settings, find_other_vni, is_compatible, most_frequent, same_vtep};
 use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
@@ -66,9 +66,7 @@ fn select_members<'a>(
     let mut members: Vec<(&Member, &NetworkRecord)> =
         other_hosts.iter().filter_map(|host| Some((*host, host.networks.get(&vni)?))).collect();
     for (host, network) in &members {
-        if let Some(difference) = Difference::find(&local.definition, &network.definition) {
-            problems.push(difference.problem(vni, name, &host.record.name));
-        }
+        problems.extend(find_other_settings(vni, &local.definition, &network.definition, &host.record.name));
     }
 
     let definitions = members.iter().map(|(_, network)| &network.definition).chain([&local.definition]);

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use agent_protocol::{CreateFlags, Creator, OverlayDefinition, Request, VXLAN_PORT};
+use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
 use cni::Error;
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
@@ -65,7 +65,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     let name = &network.name;
     if let Some(new) = definition(network)
         && let Ok(Answer { network: Some(current), binding: true }) = agent::ask(&Request::Find { name: name.clone() })
-        && let Some((setting, here, there)) = with_prefixes(new).difference(&with_prefixes(current))
+        && let Some(Difference { setting, here, there }) = with_prefixes(new).difference(&with_prefixes(current))
     {
         return Err(Error::config(format!(
             "network {name} exists on other hosts, and its {setting} is {there}, not {here}"

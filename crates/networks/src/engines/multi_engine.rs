@@ -3,6 +3,7 @@
 //! Each program keeps its own description. They have the same name and VNI, so all containers are on one bridge, and
 //! get their addresses from one store. The network is removed with its last description.
 
+use agent_protocol::Difference;
 use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
@@ -78,13 +79,9 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
     let here = network_wide_keys(new)?;
     let there = network_wide_keys(existing)?;
     let settings = definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
-    let difference = settings.or_else(|| {
-        let key = here.keys().chain(there.keys()).find(|key| here.get(*key) != there.get(*key))?;
-        let [here, there] = [&here, &there].map(|keys| keys.get(key).map_or("not set".to_owned(), Value::to_string));
-        Some((format!("key `{key}`"), here, there))
-    });
+    let difference = settings.or_else(|| Difference::of_maps("key", "not set", &here, &there));
 
-    let Some((setting, here, there)) = difference else { return Ok(()) };
+    let Some(Difference { setting, here, there }) = difference else { return Ok(()) };
     Err(Error::config(format!("network {} exists already, and its {setting} is {there}, not {here}", new.name))
         .with_details("to join it, use the same values; otherwise choose another name"))
 }
