@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::api::status;
-use crate::problem::local_problem;
+use crate::problem::Problem;
 use machine::RealMachine;
 use main_loop::{Agent, Exit};
 use process::Process;
@@ -106,7 +106,7 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
             () = tokio::time::sleep_until(end) => return None,
             signal = process.signals.next() => return Some(signal),
             pending = process.server.next() => if matches!(pending.request, Request::Status {} | Request::Examine {}) {
-                let problem = local_problem(reason, "the agent waits for the address, and needs no restart");
+                let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
                 process.note_ingress(&pending.request);

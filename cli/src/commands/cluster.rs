@@ -7,12 +7,13 @@ use std::path::Path;
 
 use agent_protocol::status::Host;
 use agent_protocol::token::Token;
-use agent_protocol::{CONFIG_FILE, Problem, VXLAN_PORT};
+use agent_protocol::{CONFIG_FILE, ProblemJson, VXLAN_PORT};
 use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::runtime::Runtime;
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
+use problem::Problem;
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;
@@ -90,23 +91,18 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     for host in &status.hosts {
         let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
         if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
-            status.problems.push(Problem {
-                vni: None,
-                warning: false,
-                host: Some(host.name.clone()),
-                msg: format!("VXLAN packets do not pass between this host and {}", host.name),
-                details: format!(
-                    "open UDP port {} in the firewalls of both hosts and between them",
-                    closed.address.port()
-                ),
-            });
+            let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
+            let port = closed.address.port();
+            let advice = format!("open UDP port {port} in the firewalls of both hosts and between them");
+            status.problems.push(Problem { host: Some(host.name.clone()), ..Problem::error(msg, advice) });
         }
     }
 
     let mut text =
         format!("{}\n\n{}", style.green("this host is a member of the cluster"), tested_table(&status.hosts, style));
     status.problems.iter().for_each(|problem| text += &style.problem(&problem.msg, &problem.details));
-    let json = json!({"running": true, "hosts": status.hosts, "problems": status.problems});
+    let problems: Vec<_> = status.problems.iter().map(ProblemJson::from).collect();
+    let json = json!({"running": true, "hosts": status.hosts, "problems": problems});
     Ok(Output::new(text, json).with_problems(&status.problems))
 }
 

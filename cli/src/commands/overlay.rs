@@ -1,9 +1,9 @@
 //! `cnm overlay`: the hosts and containers of overlay networks.
 
-use agent_protocol::Problem;
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use cni::Error;
 use networks::cluster::agent;
+use problem::Problem;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
@@ -35,8 +35,9 @@ fn text(status: &Status, style: Style) -> String {
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }
-    for Problem { msg, details, warning, .. } in &status.problems {
-        text += &if *warning { style.warning(msg, details) } else { style.problem(msg, details) };
+    for problem in &status.problems {
+        let Problem { msg, details, .. } = problem;
+        text += &if problem.is_warning() { style.warning(msg, details) } else { style.problem(msg, details) };
     }
     text
 }

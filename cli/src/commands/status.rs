@@ -72,10 +72,12 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});
-    (json["examined"], json["notExamined"]) = (json!(findings.examined), json!(findings.not_examined));
+    json["examined"] = json!(findings.examined);
+    json["notExamined"] = json!(findings.not_examined);
+    let mut findings_json = json!(findings);
     for (key, list) in [("problems", &findings.problems), ("warnings", &findings.warnings)] {
         if !list.is_empty() {
-            json[key] = json!(list);
+            json[key] = findings_json[key].take();
         }
     }
     if unchecked > 0 {

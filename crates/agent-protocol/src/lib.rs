@@ -8,6 +8,7 @@
 
 mod definition;
 mod difference;
+mod problem_json;
 pub mod status;
 pub mod token;
 
@@ -15,10 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use problem::Problem;
 use serde::{Deserialize, Serialize};
 
 pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};
 pub use crate::difference::Difference;
+pub use crate::problem_json::ProblemJson;
 use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.
@@ -93,23 +96,6 @@ pub struct IngressPort {
     /// Whether the container refuses connections to the port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
-}
-
-/// Something that an administrator should correct.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Problem {
-    /// The network that has the problem.
-    pub vni: Option<Vni>,
-    /// Name or address of the host that the problem concerns.
-    pub host: Option<String>,
-    /// What is wrong.
-    pub msg: String,
-    /// How to correct the problem.
-    pub details: String,
-    /// Whether the problem is only a warning, because it affects no container.
-    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub warning: bool,
 }
 
 /// A request to the agent, from the plugin `vxlan-overlay` or from `cnm`.
@@ -263,6 +249,7 @@ pub enum Response {
     /// The agent has refused the request.
     Refused {
         /// What is wrong, and how to correct it.
+        #[serde(serialize_with = "problem_json::serialize")]
         error: Problem,
     },
     /// The response to [`Request::Find`], [`Request::Define`] and [`Request::Forget`].
@@ -298,4 +285,28 @@ pub enum Response {
     },
     /// The response to [`Request::Status`] and [`Request::Examine`].
     Status(Status),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_keeps_the_json_of_0_3_0() {
+        let json = serde_json::to_string(&Response::Refused { error: Problem::error("a", "b") }).unwrap();
+        assert_eq!(json, r#"{"error":{"vni":null,"host":null,"msg":"a","details":"b"}}"#);
+    }
+
+    #[test]
+    fn the_problems_of_a_status_keep_the_json_and_order_of_0_3_0() {
+        let field = concat!(
+            r#""problems":[{"vni":null,"host":null,"msg":"c","details":"d","warning":true},"#,
+            r#"{"vni":7,"host":"two","msg":"a","details":"b"}]"#
+        );
+        let status: Status = serde_json::from_str(&format!("{{{field}}}")).unwrap();
+        let error = Problem { vni: Some(7), host: Some("two".into()), ..Problem::error("a", "b") };
+        assert_eq!(status.problems, [Problem::warning("c", "d"), error]);
+        assert!(status.problems.is_sorted());
+        assert!(serde_json::to_string(&status).unwrap().contains(field));
+    }
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use problem::Problem;
 use serde::{Deserialize, Serialize};
 
-use crate::{LinkSettings, Problem, Vni};
+use crate::{LinkSettings, Vni, problem_json};
 
 /// The cluster, as this host sees it. Agents of other versions may omit fields.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -30,6 +31,7 @@ pub struct Status {
     /// The networks in which this host takes part.
     pub networks: Vec<Network>,
     /// The problems that an administrator should correct.
+    #[serde(serialize_with = "problem_json::serialize_list", deserialize_with = "problem_json::deserialize_list")]
     pub problems: Vec<Problem>,
     /// Bytes that the agent has sent to other agents.
     pub sent_bytes: u64,

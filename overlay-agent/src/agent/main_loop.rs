@@ -26,7 +26,7 @@ use crate::notifications::{Notifications, Received};
 use crate::probe::paths::Paths;
 use crate::probe::port_test;
 use crate::probe::sockets::ProbeSockets;
-use crate::problem::{Problem, local_problem, network_problem, warning};
+use crate::problem::{Problem, network_problem};
 
 /// How often the kernel is compared with the cluster, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
@@ -270,14 +270,14 @@ impl<'a> Agent<'a> {
         problems.extend(self.tunnel_address_problems());
 
         for failure in self.dataplane.failures.iter().chain(&self.encryption.error) {
-            problems.push(local_problem(failure, "the agent tries again every ten seconds"));
+            problems.push(Problem::error(failure, "the agent tries again every ten seconds"));
         }
         if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
             let address = self.encryption.addresses.outside.ip();
             let advice = "the agent uses the new address; replace the old address in `seeds` on all hosts. This notice \
                           disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");
-            problems.push(warning(local_problem(msg, advice)));
+            problems.push(Problem::warning(msg, advice));
         }
         problems
     }

@@ -23,7 +23,7 @@ use tracing::info;
 use crate::cluster::{Catalog, Cluster, KnownHost, OwnClaim, PersistentState};
 use crate::host::HostId;
 use crate::networks::Vni;
-use crate::problem::{Problem, local_problem, warning};
+use crate::problem::Problem;
 
 /// How long `cnm overlay` reports that a damaged file was discarded.
 const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
@@ -223,15 +223,12 @@ impl StateDirectory {
                  StateDirectory, install the current unit, then run: systemctl daemon-reload; systemctl restart \
                  overlay-agent. Until then, the agent uses {fallback}, so a reboot may change this host's subnets"
             );
-            return Some(local_problem(format!("overlay-agent cannot save its state: {error}"), advice));
+            return Some(Problem::error(format!("overlay-agent cannot save its state: {error}"), advice));
         }
 
         let (error, _) = self.read_error.as_ref().filter(|(_, time)| time.elapsed() < DAMAGE_NOTICE)?;
         let advice = format!("check the file system of {path}. This notice disappears after ten minutes");
-        Some(warning(local_problem(
-            format!("overlay-agent has discarded a damaged file of its state: {error}"),
-            advice,
-        )))
+        Some(Problem::warning(format!("overlay-agent has discarded a damaged file of its state: {error}"), advice))
     }
 
     /// Reads a file, preferring the copy in the fallback directory. Marks the file as unsaved if the state directory's

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::problem::local_problem;
+use crate::problem::Problem;
 
 /// The timeout of a client's connection, from accept to response.
 pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,7 +135,7 @@ async fn serve(mut stream: UnixStream, client: Client) -> io::Result<()> {
         Ok(request) => client.send(request).await,
         Err(error) => {
             let msg = format!("overlay-agent does not understand the request: {error}");
-            let error = local_problem(msg, "install the same version of overlay-agent, the plugins and cnm");
+            let error = Problem::error(msg, "install the same version of overlay-agent, the plugins and cnm");
             Some(Response::Refused { error })
         }
     };

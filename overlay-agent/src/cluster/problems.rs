@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use problem::Severity;
+
 use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;
 use crate::host::is_tunnel_address;
@@ -21,8 +23,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
         let is_stranger = has_cluster && members.known.iter().all(|host| host.address.ip() != ip);
-        problems
-            .push(Problem { warning: is_stranger, ..host_problem(&host, format!("{host} uses another key"), advice) });
+        let severity = if is_stranger { Severity::Warning } else { Severity::Error };
+        problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
     }
     for host in statistics.senders_with(Rejection::OtherVersion).map(|ip| describe(members, ip)) {
         let msg = format!("{host} sends messages of a version that this agent does not know");
@@ -46,8 +48,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     }
 
     // A missing seed is only a warning once this host has found its cluster. Before, containers may be unreachable.
-    problems
-        .extend(seed_problems(members, seeds).into_iter().map(|problem| Problem { warning: has_cluster, ..problem }));
+    let severity = if has_cluster { Severity::Warning } else { Severity::Error };
+    problems.extend(seed_problems(members, seeds).into_iter().map(|problem| Problem { severity, ..problem }));
     problems
 }
 

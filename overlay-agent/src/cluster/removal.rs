@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use super::Cluster;
 use super::records::KnownHost;
 use crate::clock::unix_time;
-use crate::problem::{Problem, host_problem, local_problem};
+use crate::problem::{Problem, host_problem};
 
 impl Cluster {
     /// Removes the host with a name or an address. Returns its name and its host subnets.
@@ -41,12 +41,12 @@ impl Cluster {
                 host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
             } else {
                 let wanted = if token::is_secret(wanted) { token::hide_keys(wanted) } else { wanted.to_owned() };
-                local_problem(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
+                Problem::error(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
             });
         };
         if members.is_starting() {
             let msg = "overlay-agent was started a moment ago, and does not know yet which hosts are down";
-            return Err(local_problem(msg, "try again in a few seconds"));
+            return Err(Problem::error(msg, "try again in a few seconds"));
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();

@@ -17,13 +17,13 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use agent_protocol::Problem;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
 use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
+use problem::Problem;
 use tokio::time::Instant;
 
 use crate::clock::STALE_TIME;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use agent_protocol::Problem;
 use model::{Family, Protocol, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 use system::message::and_more;
@@ -11,7 +10,7 @@ use system::message::and_more;
 use super::addresses::ContainerAddress;
 use super::probes::Gateway;
 use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
-use crate::problem::network_problem;
+use crate::problem::{Problem, network_problem};
 
 /// How many ports of a container are probed, in each family. A thousand probes cost 33 ms of CPU time.
 const MAX_PROBED_PORTS: usize = 16;

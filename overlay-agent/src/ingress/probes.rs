@@ -13,7 +13,7 @@ use smoltcp::wire::{TCP_HEADER_LEN, TcpPacket, TcpSeqNumber};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tracing::debug;
 
-use crate::problem::{Problem, local_problem};
+use crate::problem::Problem;
 
 /// After how many probes without a reply a closed port counts as open again.
 const SILENT_ROUNDS: u8 = 4;
@@ -87,7 +87,7 @@ impl Probes {
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.gateways.iter().filter_map(|(Gateway { device, .. }, prober)| {
             let target = prober.blocked.first()?;
-            Some(local_problem(
+            Some(Problem::error(
                 format!(
                     "the firewall of this host blocks the probes of {target}, so containers on {device} get ingress \
                      connections even if they do not listen"

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::thread;
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
-use agent_protocol::{Problem, Request, Response};
+use agent_protocol::{Request, Response};
 use overlay_agent::api::metrics;
 use overlay_agent::api::socket::Server;
 use overlay_agent::networks::{self, LinkSettings};
+use problem::Problem;
 use serde_json::{Value, json};
 
 use crate::block_on;
@@ -43,13 +44,7 @@ fn a_check_is_answered_by_the_layout_or_an_error() {
             ("192.0.2.7".into(), "10.94.7.0/24".into())
         );
         first.respond(Response::Accepted { firewall_layout: 2, host_subnets: None });
-        let error = Problem {
-            warning: false,
-            vni: Some(94),
-            host: None,
-            msg: "other MTU".into(),
-            details: "set mtu to 1400".into(),
-        };
+        let error = Problem { vni: Some(94), ..Problem::error("other MTU", "set mtu to 1400") };
         server.next().await.respond(Response::Refused { error });
         let [accepted, refused] = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
         assert_eq!(accepted, "{\"firewallLayout\":2}\n");

@@ -4,9 +4,10 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use agent_protocol::status::Status;
-use agent_protocol::{CONFIG_FILE, Problem, Request};
+use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
 use cni::{Code, Error};
 use model::FIREWALL_LAYOUT;
+use problem::Problem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
@@ -24,7 +25,7 @@ pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response = plugin::ask_overlay_agent(&json!(request).to_string())
         .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
     let response: Value = serde_json::from_str(&response).map_err(invalid)?;
-    match serde_json::from_value::<Problem>(response["error"].clone()) {
+    match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {
         Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
         Err(_) => serde_json::from_value(response).map_err(invalid),
     }

@@ -3,8 +3,9 @@
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};
 use libcni::configuration::NetworkConfig;
+use problem::{Problem, Severity};
 
-use super::findings::{Findings, Problem};
+use super::findings::Findings;
 use crate::cluster::definitions;
 
 /// Which of the cluster's problems are reported.
@@ -23,13 +24,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     for problem in &status.problems {
         let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
         if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
-            let finding =
-                Problem { network, host: problem.host.clone(), ..Problem::new(&problem.msg, &problem.details) };
-            if problem.warning {
-                findings.warnings.push(finding);
-            } else {
-                findings.problems.push(finding);
-            }
+            findings.add(Problem { network, ..problem.clone() });
         }
     }
 
@@ -38,12 +33,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         let with_containers = shared.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
         if coverage == Coverage::WholeHost || !shared.is_empty() {
             let network = with_containers.or(shared.first()).map(|(_, name)| (*name).clone());
-            let problem = Problem { network, ..absence(host) };
-            if with_containers.is_some() {
-                findings.problems.push(problem);
-            } else {
-                findings.warnings.push(problem);
-            }
+            let severity = if with_containers.is_some() { Severity::Error } else { Severity::Warning };
+            findings.add(Problem { network, severity, ..absence(host) });
         }
     }
 
@@ -61,13 +52,13 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
 fn absence(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
         let remove = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
-        Problem::new(
+        Problem::error(
             format!("{name} is down"),
             format!("start it; if it does not return, run: cnm cluster rm {remove}"),
         )
     } else {
         let msg = format!("the agent of {name} is unreachable, so changes of containers are not passed on");
-        Problem::new(msg, "run `cnm status` on that host")
+        Problem::error(msg, "run `cnm status` on that host")
     };
     Problem { host: Some(name.clone()), ..problem }
 }

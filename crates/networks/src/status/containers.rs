@@ -10,7 +10,7 @@ use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use linux::Linux;
 
-use super::findings::{Findings, Problem, and_others};
+use super::findings::{Findings, and_others, network_problem};
 use super::{ignored_keys, routes};
 use crate::held_ports::{self, HeldPort};
 use crate::repair::{Outcome, repair_attachments};
@@ -47,7 +47,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     if let Some((attachment, error)) = broken.first() {
         let msg = format!("{}{} may be cut off: {}", describe(attachment), and_others(broken.len()), error.msg);
         let advice = format!("restore it with `cnm repair {network}`; `--dry-run` lists all differences");
-        findings.problems.push(Problem::in_network(network, Error::config(msg).with_details(advice)));
+        findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = reasons.values().sum();
     if broken.len() + others.len() > unchecked {
@@ -95,7 +95,7 @@ pub(super) fn examine_ports(findings: &mut Findings, runtime: &Runtime, all: &[A
                 );
                 let error =
                     Error::config(msg).with_details("stop the container that has the port, and the other one gets it");
-                findings.problems.push(Problem::in_network(network, error));
+                findings.add(network_problem(network, error));
             }
         }
     }
@@ -129,7 +129,7 @@ fn examine_ended_holders(
             let (waiting, ended) = (describe(holder), describe(ended.holder));
             let error =
                 Error::config(format!("{waiting} waits for port {port}/{protocol} of {ended}, which has ended"));
-            findings.problems.push(Problem::in_network(&holder.network, error.with_details(advice)));
+            findings.add(network_problem(&holder.network, error.with_details(advice)));
         }
     }
     Ok(())

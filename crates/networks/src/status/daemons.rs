@@ -2,12 +2,13 @@
 
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
+use problem::{Problem, Severity};
 use serde::Serialize;
 use system::daemon::has_systemd;
 use system::programs::systemctl;
 use system::running;
 
-use super::findings::{Findings, Problem};
+use super::findings::Findings;
 use crate::cluster::agent;
 use crate::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 
@@ -64,16 +65,12 @@ fn examine_inactive_unit(findings: &mut Findings, name: &str, need: Need) -> &'s
     let advice = format!("see `journalctl -u {name}`, and start it with: systemctl enable --now {name}");
     let Some(reason) = agent::failure_in_journal(name) else {
         if need == Need::Required {
-            findings.problems.push(Problem::new(format!("{name} is stopped"), advice));
+            findings.add(Problem::error(format!("{name} is stopped"), advice));
         }
         return "stopped";
     };
 
-    let problem = Problem::new(format!("{name} has failed: {reason}"), advice);
-    if need == Need::Required {
-        findings.problems.push(problem);
-    } else {
-        findings.warnings.push(problem);
-    }
+    let severity = if need == Need::Required { Severity::Error } else { Severity::Warning };
+    findings.add(Problem::new(severity, format!("{name} has failed: {reason}"), advice));
     "failed"
 }

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use cni::Error;
+use problem::Problem;
 use system::programs;
 
-use super::findings::{Findings, Problem};
+use super::findings::Findings;
 
 /// The directory that Docker's daemon creates when it starts.
 const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
@@ -19,7 +20,7 @@ pub(super) fn examine(findings: &mut Findings) {
 
     let rules = list_filter_rules();
     if rules.as_deref().is_ok_and(accepts_unpublished_ports) {
-        findings.warnings.push(Problem::new(
+        findings.add(Problem::warning(
             "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD is \
              ACCEPT, which Docker keeps if forwarding was enabled before its start",
             "unless this host is a router, run `iptables -P FORWARD DROP`; for the next boot, add \

@@ -1,34 +1,32 @@
 //! What `cnm status` has found, and what it has examined.
 
 use cni::Error;
-use serde::Serialize;
+use problem::Problem;
+use serde::{Serialize, Serializer};
 
-/// Something that an administrator should know or correct.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Problem {
-    /// The network that has it.
-    pub network: Option<String>,
-    /// The other host that it concerns.
-    pub host: Option<String>,
-    /// What is wrong.
-    pub msg: String,
-    /// How to correct it.
-    pub details: String,
+/// A [`Problem`] as `cnm status --json` prints it. The list that contains the problem shows its severity.
+#[derive(Serialize)]
+struct ProblemJson<'a> {
+    network: Option<&'a str>,
+    host: Option<&'a str>,
+    msg: &'a str,
+    details: &'a str,
 }
 
-impl Problem {
-    pub(super) fn new(msg: impl Into<String>, details: impl Into<String>) -> Self {
-        Self { network: None, host: None, msg: msg.into(), details: details.into() }
-    }
+fn serialize_problems<S: Serializer>(problems: &[Problem], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(problems.iter().map(|Problem { network, host, msg, details, .. }| ProblemJson {
+        network: network.as_deref(),
+        host: host.as_deref(),
+        msg,
+        details,
+    }))
+}
 
-    pub(super) fn in_network(network: &str, Error { msg, details, .. }: Error) -> Self {
-        let details = if details.is_empty() {
-            format!("`cnm network inspect --pretty {network}` names its file")
-        } else {
-            details
-        };
-        Self { network: Some(network.to_owned()), ..Self::new(format!("network {network}: {msg}"), details) }
-    }
+/// Converts an error to a problem of a network, with the severity `Error`.
+pub(super) fn network_problem(network: &str, Error { msg, details, .. }: Error) -> Problem {
+    let details =
+        if details.is_empty() { format!("`cnm network inspect --pretty {network}` names its file") } else { details };
+    Problem { network: Some(network.to_owned()), ..Problem::error(format!("network {network}: {msg}"), details) }
 }
 
 /// The results of an examination.
@@ -36,8 +34,10 @@ impl Problem {
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
     /// What affects containers, or the next start of one.
+    #[serde(serialize_with = "serialize_problems")]
     pub problems: Vec<Problem>,
     /// What is wrong, but affects none.
+    #[serde(serialize_with = "serialize_problems")]
     pub warnings: Vec<Problem>,
     /// The kinds of things that were examined.
     pub examined: Vec<&'static str>,
@@ -46,6 +46,15 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// Appends a problem to `problems` or to `warnings`, depending on its severity.
+    pub(super) fn add(&mut self, problem: Problem) {
+        if problem.is_warning() {
+            self.warnings.push(problem);
+        } else {
+            self.problems.push(problem);
+        }
+    }
+
     /// Notes that a kind of things was examined, or why not.
     pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
         match result {
@@ -63,4 +72,23 @@ impl Findings {
 /// The end of a phrase that names the first of `count` things: nothing, or ` and 2 more`.
 pub(super) fn and_others(count: usize) -> String {
     if count > 1 { format!(" and {} more", count - 1) } else { String::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_keep_the_json_and_order_of_0_3_0() {
+        let mut findings = Findings::default();
+        findings.add(Problem { vni: Some(7), host: Some("two".into()), ..Problem::warning("a", "b") });
+        findings.add(network_problem("web", Error::config("c").with_details("d")));
+        findings.add(Problem::critical("e", ""));
+        let expected = concat!(
+            r#"{"problems":[{"network":"web","host":null,"msg":"network web: c","details":"d"},"#,
+            r#"{"network":null,"host":null,"msg":"e","details":""}],"#,
+            r#""warnings":[{"network":null,"host":"two","msg":"a","details":"b"}],"examined":[],"notExamined":[]}"#
+        );
+        assert_eq!(serde_json::to_string(&findings).unwrap(), expected);
+    }
 }

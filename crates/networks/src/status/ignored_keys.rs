@@ -11,8 +11,9 @@ use libcni::own_keys::{self, Purpose};
 use libcni::plugin_chain::network_of;
 use libcni::plugin_choice::has_foreign_link;
 use libcni::runtime::Runtime;
+use problem::{Problem, Severity};
 
-use super::findings::{Findings, Problem, and_others};
+use super::findings::{Findings, and_others, network_problem};
 
 /// Adds the keys that are lost if a container runtime reads a network's file, and executes the first plugins in
 /// `CNI_PATH`.
@@ -26,12 +27,10 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     for ignored in runtime.find_ignored_keys(network) {
         let msg = format!("{ignored} when a container runtime executes it for {}", network.file.display());
         let advice = "replace it with cnm's plugin, or delete it and point the runtime to cnm's plugins";
-        let problem = Problem::in_network(&network.name, Error::config(msg).with_details(advice));
-        if ignored.keys.iter().any(|key| key.purpose == Purpose::Safety) {
-            findings.problems.push(problem);
-        } else {
-            findings.warnings.push(problem);
-        }
+        let problem = network_problem(&network.name, Error::config(msg).with_details(advice));
+        let is_unsafe = ignored.keys.iter().any(|key| key.purpose == Purpose::Safety);
+        let severity = if is_unsafe { Severity::Error } else { Severity::Warning };
+        findings.add(Problem { severity, ..problem });
     }
 }
 
@@ -59,5 +58,5 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
         own_keys::join_names(keys)
     );
     let advice = "stop and start each container; if the problem stays, point its runtime to cnm's plugins";
-    findings.problems.push(Problem::in_network(&attachment.network, Error::config(msg).with_details(advice)));
+    findings.add(network_problem(&attachment.network, Error::config(msg).with_details(advice)));
 }

@@ -22,13 +22,15 @@ use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use model::OVERLAY_AGENT_SOCKET;
+use problem::{Problem, Severity};
 use serde::Serialize;
 use system::process::is_root;
 use system::progress;
 
 use self::cluster::Coverage;
 pub use self::daemons::Daemon;
-pub use self::findings::{Findings, Problem};
+pub use self::findings::Findings;
+use self::findings::network_problem;
 use crate::cluster::{agent, definitions};
 use crate::create::remote_overlays;
 use crate::daemon_socket::Listener;
@@ -92,20 +94,18 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let text = String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()).into_owned();
         let is_its_file =
             |network: &NetworkConfig| network.is_from_cached_result && text.contains(&format!("{:?}", network.name));
-        let problem = Problem::new(format!("{} cannot be used: {reason}", file.display()), "correct or delete it");
-        if is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file) {
-            report.findings.problems.push(problem);
-        } else {
-            report.findings.warnings.push(problem);
-        }
+        let is_used = is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file);
+        let severity = if is_used { Severity::Error } else { Severity::Warning };
+        let msg = format!("{} cannot be used: {reason}", file.display());
+        report.findings.add(Problem::new(severity, msg, "correct or delete it"));
     }
 
     let is_agent_down = report.add_cluster(&networks);
     let findings = &mut report.findings;
     if !is_agent_down {
-        let problem =
-            |network: &NetworkConfig| Problem::in_network(&network.name, remote_overlays::hiding_error(network));
-        findings.problems.extend(remote_overlays::hiding(&networks).map(problem));
+        for network in remote_overlays::hiding(&networks) {
+            findings.add(network_problem(&network.name, remote_overlays::hiding_error(network)));
+        }
     }
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
@@ -118,12 +118,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let error = if is_cut_off { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !is_cut_off && error.is_none();
         if let Some(error) = error {
-            let problem = Problem::in_network(name, error);
-            if is_used(runtime, network, &attachments) {
-                findings.problems.push(problem);
-            } else {
-                findings.warnings.push(problem);
-            }
+            let severity = if is_used(runtime, network, &attachments) { Severity::Error } else { Severity::Warning };
+            findings.add(Problem { severity, ..network_problem(name, error) });
         }
         let unchecked = containers::examine(findings, runtime, name, &attachments);
 
@@ -219,19 +215,19 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 impl Report {
     /// Adds what belongs to no network.
     fn add_host(&mut self) -> Result<(), Error> {
-        self.findings.problems.extend(host::find_uplinks_without_advertisements()?.map(|names| {
+        if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
-            Problem::new(msg, "`cnm repair` sets accept_ra to 2")
-        }));
+            self.findings.add(Problem::error(msg, "`cnm repair` sets accept_ra to 2"));
+        }
         if let Err(error) = FirewallSettings::read() {
-            self.findings.problems.push(Problem::new(error.to_string(), "correct or delete the file"));
+            self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
         }
         self.default_drop_chains = default_drop_chains()?;
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg =
                 "a version before 0.4.0 has opened published ports in ufw, and its rules last only until a restart";
             let advice = "run `cnm upgrade`; on a Kubernetes node, end each allow-list with `ufw route deny` instead";
-            self.findings.warnings.push(Problem::new(msg, advice));
+            self.findings.add(Problem::warning(msg, advice));
         }
         self.default_drop_chains.retain(DefaultDropChain::has_ports);
         self.stale_rules = host::find_stale_rules()?;
@@ -251,7 +247,7 @@ impl Report {
                 "running"
             }
             Some(Err(Error { msg, details, .. })) => {
-                self.findings.problems.push(Problem::new(msg, details));
+                self.findings.add(Problem::error(msg, details));
                 "failed"
             }
         };

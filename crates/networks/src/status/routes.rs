@@ -15,7 +15,7 @@ use linux::{Linux, outside_address};
 use model::interface::is_default_route;
 use model::{Family, Kernel, Link, LinkKind, Netns, OwnerTag};
 
-use super::findings::{Findings, Problem, and_others};
+use super::findings::{Findings, and_others, network_problem};
 
 /// Adds one problem for the containers of a network whose packets take a wrong way.
 pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Attachment]) {
@@ -39,7 +39,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
         && let Some((attachment, Error { msg, details, .. })) = misrouted.first()
     {
         let msg = format!("{}{} may be cut off: {msg}", describe(attachment), and_others(misrouted.len()));
-        findings.problems.push(Problem::in_network(network, Error::config(msg).with_details(details)));
+        findings.add(network_problem(network, Error::config(msg).with_details(details)));
     }
     findings.note(WHAT, examined.map(drop));
 }

@@ -12,7 +12,7 @@ use crate::api::socket::PendingRequest;
 use crate::api::status;
 use crate::cluster::Admission;
 use crate::probe::{examine, ping};
-use crate::problem::local_problem;
+use crate::problem::Problem;
 
 /// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
@@ -75,7 +75,7 @@ impl Agent<'_> {
                     let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip(None));
                     return pending.respond_after(time.min(MAX_DRAIN_TIME), Response::Drained { drained });
                 }
-                Err(error) => Response::Refused { error: local_problem(error.to_string(), "run `cnm drain` again") },
+                Err(error) => Response::Refused { error: Problem::error(error.to_string(), "run `cnm drain` again") },
             },
             Request::Leave {} => return self.leave(pending),
             Request::Status {} | Request::Examine {} => return self.examine(pending),
@@ -113,7 +113,7 @@ impl Agent<'_> {
         if !names.is_empty() {
             let msg = format!("this host still uses its host subnets in {}", names.join(", "));
             let advice = "first stop the containers of these networks, and remove the networks that have `ingress`";
-            return pending.respond(Response::Refused { error: local_problem(msg, advice) });
+            return pending.respond(Response::Refused { error: Problem::error(msg, advice) });
         }
 
         let host = self.process.config.name.clone();

@@ -3,13 +3,14 @@
 use std::cell::RefCell;
 use std::path::Path;
 
-use agent_protocol::{Check, HostSubnets, LinkSettings, Problem, Request, Response};
+use agent_protocol::{Check, HostSubnets, LinkSettings, Request, Response};
 use cni::Command;
 use fake_kernel::FakeKernel;
 use model::{
     Address, Change, Context, Driver, FIREWALL_LAYOUT, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
     SharedResource,
 };
+use problem::Problem;
 use vxlan_overlay::Overlay;
 
 #[test]
@@ -103,7 +104,7 @@ fn request_and_responses_match_agent_protocol() {
     let resources = overlay.network().resources;
     assert!(resources.iter().any(|resource| matches!(resource, SharedResource::Link(link) if link.mac == Some(mac))));
 
-    let problem = Problem { warning: false, vni: None, host: None, msg: "what".into(), details: "remedy".into() };
+    let problem = Problem::error("what", "remedy");
     let error = parse_with_agent(&Response::Refused { error: problem }).0.unwrap_err();
     assert_eq!(error, cni::Error::config("what").with_details("remedy"));
 }
